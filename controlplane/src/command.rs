@@ -15,6 +15,7 @@ use control_api::message::{
     BrokerRegistration, ConfigChange, ConfigResource, ControlError, NewPartitions, NewTopic,
 };
 use control_api::mirror::{ImportedOffsets, MirrorChange, NewMirroredTopic};
+use control_api::owners::OwnerReport;
 use control_api::partitions::{InSyncChange, Reassignment};
 use control_api::recovery::NewEpoch;
 use control_api::registration::RegistrationWithoutDisk;
@@ -337,7 +338,10 @@ impl Command for OffsetsCommand {
             | OffsetsCommand::RaiseFeatureLevel(_) => Level(1),
             OffsetsCommand::ClaimCoordinators(_) => Level::GROUPS,
             OffsetsCommand::ChangeGroups(changes) => {
-                let levels = changes.iter().map(|change| change.action.level());
+                let levels = changes.iter().map(|change| match OwnerReport::of(change) {
+                    Some(_) => Level::OWNERS,
+                    None => change.action.level(),
+                });
                 levels.fold(Level::GROUPS, Level::max)
             }
             OffsetsCommand::ExpireUnsubscribed(_) => Level::SECTIONS,

@@ -202,6 +202,7 @@ fn every_version_of_everything_is_still_read() {
     );
     known.insert(replica_health::DISK_FULL.to_owned());
     known.extend([GROUP_PARTS, SECURITY_SECTIONS, STAGE, TRANSACTION_SECTIONS].map(str::to_owned));
+    known.extend([OWNER_REPORTS, OWNER_SECTIONS].map(str::to_owned));
     known.extend(quorum_changes().into_iter().map(|(file, _)| file));
     // Those of a partition's log, its remote tier and the journal are the data plane's.
     let is_ours = |name: &str| {
@@ -382,6 +383,37 @@ fn staged_offsets_and_the_transaction_sections_are_still_read() {
     }
     check_file(STAGE, transactions::stage());
     check_file(TRANSACTION_SECTIONS, transactions::state().to_image());
+}
+
+const OWNER_REPORTS: &str = "offsets-command-ChangeGroups-Owners.1";
+const OWNER_SECTIONS: &str = "state-OffsetsImage-Owners.3";
+
+/// The reports use an existing kind, and the sections were added to an existing version.
+#[test]
+fn owners_are_still_read_and_need_their_level() {
+    use crate::command::OffsetsCommand;
+    use control_api::owners::{OwnerReport, Subject};
+
+    let mut state = transactions::state();
+    let group = state.groups_after(None).next().unwrap().name;
+    let id = state.transactions().next().unwrap().id.clone();
+    let subjects = [Subject::Group(&group), Subject::TransactionalId(&id)];
+    let reports = subjects.map(|subject| OwnerReport::new(subject, "User:alice").to_change());
+    let command = OffsetsCommand::ChangeGroups(reports.to_vec());
+    let below = proposed(&command, Level::SHARE_GROUPS);
+    assert_eq!(below, Err(ControlError::UnsupportedVersion));
+    let bytes = codec::encode_at(Level::OWNERS, &command);
+    assert_eq!(golden(OWNER_REPORTS, || bytes.clone()), bytes);
+
+    state.apply(&OffsetsCommand::RaiseFeatureLevel(Level::OWNERS));
+    state.apply(&codec::decode(&bytes).unwrap());
+    let stored = golden(OWNER_SECTIONS, || state.to_bytes());
+    assert_eq!(stored, state.to_bytes());
+    let read = crate::offsets::OffsetsState::from_bytes(&stored).unwrap();
+    assert_eq!(
+        subjects.map(|it| read.principal_of(it)),
+        [Some("User:alice"); 2]
+    );
 }
 
 const RESERVATIONS: &str = "offsets-command-ChangeTransactions-Reservations.1";

@@ -66,6 +66,8 @@ fn render(renderer: &Renderer, source: OffsetSource) -> prometheus::Result<Strin
         let mut omitted = groups::render(&mut page, &image, &ends, first, *series_max);
         topics::render(&mut page, &image, &ends, source, *series_max, &mut omitted);
         omitted.render(&mut page);
+        let offsets = node.offsets.shared.read(Clone::clone);
+        crate::metrics::state::render(&mut page, &offsets, node.config.memory_bytes)?;
     } else {
         node.log_ends.clear();
     }

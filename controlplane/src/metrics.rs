@@ -6,6 +6,7 @@ pub(crate) mod budget;
 mod group_lag;
 pub(crate) mod groups;
 mod kraft;
+pub(crate) mod state;
 pub(crate) mod topics;
 mod transactions;
 

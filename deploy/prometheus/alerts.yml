@@ -219,11 +219,19 @@ groups:
         expr: >-
           max by (cluster) (millrace_controller_committed_offsets / millrace_controller_committed_offsets_max) > 0.8
           or max by (cluster) (millrace_controller_offset_groups / millrace_controller_offset_groups_max) > 0.8
+          or max by (cluster) (millrace_controller_state_used / millrace_controller_state_max) > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "More than 80% of the limit on committed offsets or on groups is used."
+          summary: "More than 80% of a limit on groups, offsets or transactions is used."
           runbook: docs/troubleshooting.md#millraceoffsetstorenearlyfull
+      - alert: MillraceStateOwnerAtLimit
+        expr: max by (cluster, kind, owner) (millrace_controller_state_owner_at_limit) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The controllers have little or no room for more state of {{ $labels.kind }} {{ $labels.owner }}."
+          runbook: docs/troubleshooting.md#millracestateowneratlimit
   - name: millrace-security
     rules:
       - alert: MillraceCertificateExpiring

@@ -336,6 +336,17 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceOffsetStoreNearlyFull",cluster="bad"}', value: 1}]
+  - name: MillraceStateOwnerAtLimit
+    interval: 1m
+    input_series:
+      - {series: 'millrace_controller_state_owner_at_limit{kind="principal",owner="User:a",cluster="bad",instance="1"}', values: 1x30}
+      - {series: 'millrace_controller_state_owner_at_limit{kind="principal",owner="User:b",cluster="bad",instance="1"}', values: 0x30}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: MillraceStateOwnerAtLimit, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster, owner) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceStateOwnerAtLimit",cluster="bad",owner="User:a"}', value: 1}]
   - name: MillraceCertificateExpiring
     interval: 1m
     input_series:

@@ -87,13 +87,18 @@ def test_what_exceeds_the_memory_is_logged(monkeypatch, topic):
         admin.create_topics([confluent_kafka.admin.NewTopic(topic, 3100, 1)])[topic].result()
         await_line("broker", "too many partitions")
         offsets = [confluent_kafka.TopicPartition(topic, partition, 0) for partition in range(3100)]
+        errors = set()
         for group in map(str, range(21)):
-            admin.alter_consumer_group_offsets([confluent_kafka.ConsumerGroupTopicPartitions(group, offsets)])[group].result()
-        await_line("controller", "too many committed offsets")
-        await_line("controller", "new consumer groups are refused")
-        wait_until(lambda: b"new consumer groups are refused" in run_operator(cluster, "status").stdout, "the status to say so")
+            results = admin.alter_consumer_group_offsets([confluent_kafka.ConsumerGroupTopicPartitions(group, offsets)])
+            errors |= {it.error.code() for it in results[group].result().topic_partitions if it.error}
+        assert errors == {POLICY_VIOLATION}
+        assert re.search(rb"state: group \d+ has little or no room", run_operator(cluster, "status").stdout)
         with Connection(cluster) as connection:
-            assert [connection.commit(group, topic, 1) for group in ("new", "0")] == [POLICY_VIOLATION, NONE]
+            small = (connection.commit(f"{number:01000}", topic, 1) for number in range(5000))
+            assert next(filter(None, small)) == POLICY_VIOLATION
+            await_line("controller", "new consumer groups are refused")
+            assert b"new consumer groups are refused" in run_operator(cluster, "status").stdout
+            assert connection.commit("0", topic, 1) == NONE
         # A clean stop would close every partition.
         cluster.kill("broker")
 

@@ -147,7 +147,14 @@ pub fn decode<T: Format>(bytes: &[u8]) -> Result<T, CodecError> {
 }
 
 /// For [`Format::write`].
-pub fn write_archive<T: Encode>(tag: Tag, level: Level, mut bytes: Vec<u8>, value: &T) -> Vec<u8> {
+pub fn write_archive<T: Encode>(tag: Tag, level: Level, bytes: Vec<u8>, value: &T) -> Vec<u8> {
+    rkyv::api::high::to_bytes_in::<_, Error>(value, write_tag(tag, level, bytes))
+        .expect("writing to a Vec cannot fail and our types hold no shared pointers")
+}
+
+/// Appends what stands before an archive.
+#[doc(hidden)]
+pub fn write_tag(tag: Tag, level: Level, mut bytes: Vec<u8>) -> Vec<u8> {
     match level == Level::TRIAL {
         true => {
             bytes.extend([tag.kind, TRIAL_VERSION]);
@@ -155,8 +162,7 @@ pub fn write_archive<T: Encode>(tag: Tag, level: Level, mut bytes: Vec<u8>, valu
         }
         false => bytes.extend([tag.kind, tag.version]),
     }
-    rkyv::api::high::to_bytes_in::<_, Error>(value, bytes)
-        .expect("writing to a Vec cannot fail and our types hold no shared pointers")
+    bytes
 }
 
 /// For [`Format::read`], of a kind that is known, in its newest version.

@@ -90,6 +90,8 @@ impl Level {
     pub const SHARD_MOVES: Level = Level(11);
     /// From here on a share partition may be written as a delta, and the bounds of locks are configs.
     pub const SHARE_QUEUES: Level = Level(11);
+    /// From here on `offsets` stores the principal that uses each group and transactional id.
+    pub const OWNERS: Level = Level(11);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);
 }

@@ -17,6 +17,8 @@ pub mod groups;
 pub mod handshake;
 pub mod ids;
 pub mod image;
+#[doc(hidden)]
+pub mod in_place;
 pub mod legacy;
 pub mod level;
 pub mod map;
@@ -24,6 +26,8 @@ pub mod message;
 pub mod metadata_stream;
 pub mod mirror;
 pub mod offsets_topic;
+#[doc(hidden)]
+pub mod owners;
 pub mod partitions;
 pub mod recovery;
 pub mod registration;

@@ -7,7 +7,8 @@
 //! neither the other sections nor older files change. A section whose own layout changes gets a new version, and its reader converts the
 //! older ones. A section or version that this program does not know is refused, because ignoring it would lose state.
 
-use crate::codec::{CodecError, Decode, Encode, read_archive};
+use crate::codec::{CodecError, Decode, Encode, Kind, read_archive, read_newest};
+use crate::in_place::{UnreadBytes, WrittenBytes};
 use rkyv::rancor::Error;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -34,7 +35,89 @@ pub struct Section {
 #[derive(Archive, Serialize, Deserialize, Debug, Default, PartialEq, Eq)]
 pub struct Sections(Vec<Section>);
 
+/// Archived as a [`Section`] is.
+#[derive(Archive, Serialize, Deserialize)]
+struct SectionEntry<Bytes> {
+    number: u16,
+    version: u8,
+    archive: Bytes,
+}
+
+/// As [`Sections`] for reading, without a copy of the archives.
+#[doc(hidden)]
+pub struct BorrowedSections<'a> {
+    input: &'a [u8],
+    entries: Vec<SectionEntry<UnreadBytes>>,
+}
+
+/// What state is decoded from.
+#[doc(hidden)]
+pub trait SectionSource {
+    /// See [`Sections::take`].
+    fn take<T: Decode + Default>(&mut self, id: SectionId) -> Result<T, CodecError>;
+}
+
+impl SectionSource for Sections {
+    fn take<T: Decode + Default>(&mut self, id: SectionId) -> Result<T, CodecError> {
+        Sections::take(self, id)
+    }
+}
+
+impl SectionSource for BorrowedSections<'_> {
+    fn take<T: Decode + Default>(&mut self, id: SectionId) -> Result<T, CodecError> {
+        let is_wanted = |it: &SectionEntry<_>| SectionId::new(it.number, it.version) == id;
+        let Some(place) = self.entries.iter().position(is_wanted) else {
+            return Ok(T::default());
+        };
+        let range = self.entries.remove(place).archive.range_in(self.input);
+        read_archive(&self.input[range])
+    }
+}
+
+impl<'a> BorrowedSections<'a> {
+    /// Takes the arguments of [`read_newest`]. Fails if `decode` leaves a section.
+    pub fn decode<T>(
+        kind: Kind,
+        version: u8,
+        input: &'a [u8],
+        decode: impl FnOnce(&mut Self) -> Result<T, CodecError>,
+    ) -> Result<T, CodecError> {
+        let entries = read_newest(kind, version, input)?;
+        let mut sections = BorrowedSections { input, entries };
+        let value = decode(&mut sections)?;
+        match sections.entries.first() {
+            None => Ok(value),
+            Some(left) => Err(CodecError::UnknownSection {
+                number: left.number,
+                version: left.version,
+            }),
+        }
+    }
+}
+
 impl Sections {
+    /// Appends the archive of all sections. The result reuses the buffer of the largest one.
+    #[doc(hidden)]
+    pub fn append_to(self, mut bytes: Vec<u8>) -> Vec<u8> {
+        let mut entries = Vec::with_capacity(self.0.len());
+        for mut section in self.0 {
+            let start = bytes.len();
+            if section.archive.len() > start {
+                section.archive.splice(..0, bytes);
+                bytes = section.archive;
+            } else {
+                bytes.append(&mut section.archive);
+            }
+            entries.push(SectionEntry {
+                number: section.number,
+                version: section.version,
+                archive: WrittenBytes(start..bytes.len()),
+            });
+        }
+        rkyv::api::high::to_bytes_in::<_, Error>(&entries, bytes)
+            .expect("writing to a Vec cannot fail")
+    }
+
     pub fn put<T: Encode + Default + PartialEq>(&mut self, id: SectionId, value: &T) {
         if *value == T::default() {
             return;
@@ -103,7 +186,7 @@ macro_rules! sectioned {
                     return $crate::codec::write_archive(tag($old), level, bytes, &<$was>::from(self));
                 })+
                 let sections = $crate::sections::Sectioned::to_sections(self);
-                $crate::codec::write_archive(tag(Self::KINDS[0].newest), level, bytes, &sections)
+                sections.append_to($crate::codec::write_tag(tag(Self::KINDS[0].newest), level, bytes))
             }
 
             fn read(tag: $crate::codec::Tag, archive: &[u8]) -> Result<Self, $crate::codec::CodecError> {
@@ -215,6 +298,28 @@ mod tests {
         assert_eq!(read, Ok(New(names(), Vec::new())));
         let read = Old::from_sections(New(names(), Vec::new()).to_sections());
         assert_eq!(read, Ok(Old(names())));
+    }
+
+    #[test]
+    fn sections_are_written_and_read_in_place_as_their_plain_archive() {
+        let sections = || New(names(), vec![7; 1_000]).to_sections();
+        let plain = rkyv::api::high::to_bytes_in::<_, Error>(&sections(), vec![1, 2]).unwrap();
+        assert_eq!(sections().append_to(vec![1, 2]), plain);
+        let kind = Kind {
+            kind: 1,
+            name: "test",
+            newest: 2,
+        };
+        let read = BorrowedSections::decode(kind, 2, &plain[2..], |it| {
+            Ok(New(it.take(NAMES)?, it.take(USERS)?))
+        });
+        assert_eq!(read, Ok(New(names(), vec![7; 1_000])));
+        let read = BorrowedSections::decode(kind, 2, &plain[2..], |it| it.take(NAMES).map(Old));
+        let unknown = CodecError::UnknownSection {
+            number: 2,
+            version: 1,
+        };
+        assert_eq!(read, Err(unknown));
     }
 
     #[test]

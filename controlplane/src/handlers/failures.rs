@@ -30,6 +30,7 @@ impl<B: Backend> Handler<DescribeFailures> for Handlers<B> {
     async fn handle(&self, _: DescribeFailures) -> Outcome<DescribeFailures> {
         self.0.require_leader(RaftGroup::Meta)?;
         let of_brokers = self.0.meta(|state| self.broker_findings(state));
+        let of_owners = self.owner_findings().await?;
         let (now, failures) = (self.0.now(), self.failures());
         let described = failures.iter().map(|((kind, broker), (at, text))| {
             let subject = match kind {
@@ -42,7 +43,7 @@ impl<B: Backend> Handler<DescribeFailures> for Handlers<B> {
             let seconds = now.saturating_sub(*at).as_secs();
             (subject, format!("{seconds} s ago: {text}"))
         });
-        Ok(described.chain(of_brokers).collect())
+        Ok(described.chain(of_brokers).chain(of_owners).collect())
     }
 }
 

@@ -1,8 +1,9 @@
 //! The stored members of groups, and the claims of their coordinators.
 
+use super::admission::Verdict;
 use super::{Backend, Handlers};
 use crate::command::{OffsetsCommand, PLAIN_COMMAND_BYTES_MAX};
-use crate::{admission, proposal};
+use crate::offsets::growth::Growth;
 use control_api::calls::{
     ChangeGroups, ClaimCoordinators, FindGroups, Handler, ListGroups, LoadGroupPage, LoadGroups,
     Outcome, SummarizeGroups,
@@ -14,6 +15,7 @@ use control_api::groups::{
 };
 use control_api::level::Level;
 use control_api::message::ControlError;
+use control_api::owners::{OwnerReport, Subject};
 
 impl<B: Backend> Handler<ClaimCoordinators> for Handlers<B> {
     async fn handle(&self, call: ClaimCoordinators) -> Outcome<ClaimCoordinators> {
@@ -24,14 +26,33 @@ impl<B: Backend> Handler<ClaimCoordinators> for Handlers<B> {
 
 impl<B: Backend> Handler<ChangeGroups> for Handlers<B> {
     async fn handle(&self, ChangeGroups(changes): ChangeGroups) -> Outcome<ChangeGroups> {
-        let (changes, refused) = self.0.offsets(|state| {
-            let admit = |change| admission::admit(state, change, self.config().memory_bytes);
-            proposal::sort(changes.into_iter().map(admit))
-        });
+        let is_report = changes.iter().all(|it| OwnerReport::of(it).is_some());
+        let admitted = self.admit(changes, |state, admission, change| {
+            if let Some(report) = OwnerReport::of(change) {
+                admission.note(report);
+                // The broker repeats its report until the subject exists.
+                let exists = state.has(report.subject);
+                return Verdict::Answer(exists.then_some(()).ok_or(ControlError::UnknownGroup));
+            }
+            let growth = Growth::of_group(state, change);
+            admission
+                .admit(Subject::Group(&change.group), growth)
+                .into()
+        })?;
+        let mut changes = admitted.changes;
         let offsets: usize = changes.iter().map(offset_count).sum();
-        let command = OffsetsCommand::ChangeGroups(changes);
-        let results = proposal::weave(self.change_offsets_at_level(command).await?, refused);
-        self.metrics().count_refused_commits(&results);
+        changes.extend(admitted.owner_changes);
+        let applied = match changes.is_empty() {
+            true => Vec::new(),
+            false => {
+                self.change_offsets_at_level(OffsetsCommand::ChangeGroups(changes))
+                    .await?
+            }
+        };
+        let results = admitted.answers.complete(applied);
+        if !is_report {
+            self.metrics().count_refused_commits(&results);
+        }
         self.metrics().offset_commits.inc_by(offsets as u64);
         Ok(results)
     }

@@ -3,7 +3,8 @@
 use super::reports::{MirrorReports, Received};
 use super::{Backend, Handlers, RaftGroup};
 use crate::command::{MetaCommand, OffsetsCommand};
-use crate::{admission, proposal};
+use crate::offsets::growth::Growth;
+use crate::proposal;
 use control_api::calls::{
     AddMirroredTopics, ChangeMirror, DescribeMirrors, Handler, ImportOffsets, Outcome,
     ReportMirror, Results,
@@ -11,9 +12,9 @@ use control_api::calls::{
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use control_api::mirror::{
-    ImportedOffsets, Mirror, MirrorChange, MirrorStatus, MirroredTopic, MirroredTopicStatus,
-    NewMirroredTopic,
+    Mirror, MirrorChange, MirrorStatus, MirroredTopic, MirroredTopicStatus, NewMirroredTopic,
 };
+use control_api::owners::Subject;
 use std::collections::BTreeSet;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
@@ -85,16 +86,16 @@ impl<B: Backend> Handler<AddMirroredTopics> for Handlers<B> {
 
 impl<B: Backend> Handler<ImportOffsets> for Handlers<B> {
     async fn handle(&self, ImportOffsets(groups): ImportOffsets) -> Outcome<ImportOffsets> {
-        let (groups, refused) = self.0.offsets(|state| {
-            let admit = |it: ImportedOffsets| {
-                admission::admit_group(state, &it.group, self.config().memory_bytes).map(|()| it)
-            };
-            proposal::sort(groups.into_iter().map(admit))
-        });
-        let results = self
-            .change_offsets_at_level(OffsetsCommand::ImportOffsets(groups))
-            .await?;
-        Ok(proposal::weave(results, refused))
+        let admitted = self.admit(groups, |state, admission, import| {
+            let growth = Growth::of_commit(state, &import.group, &import.offsets);
+            admission
+                .admit(Subject::Group(&import.group), growth)
+                .into()
+        })?;
+        let command = OffsetsCommand::ImportOffsets(admitted.changes);
+        Ok(admitted
+            .answers
+            .complete(self.change_offsets_at_level(command).await?))
     }
 }
 

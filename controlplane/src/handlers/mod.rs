@@ -2,6 +2,7 @@
 //!
 //! They reach Raft, the clock and threads only through a [`Backend`], so a controller and the simulator run the same handlers.
 
+mod admission;
 mod balancing;
 mod brokers;
 mod cluster;
@@ -19,6 +20,7 @@ mod topics;
 mod transactions;
 
 use self::metrics::HandlerMetrics;
+use crate::admission::ReportedOwners;
 use crate::balance::Monitor;
 use crate::command::{ExtraMetaCommand, MetaCommand, OffsetsCommand};
 use crate::lags::LogEnds;
@@ -111,7 +113,7 @@ impl TryFrom<u8> for RaftGroup {
 pub struct HandlerConfig {
     pub node: u64,
     pub session_timeout: Duration,
-    /// New groups are refused when the existing ones need this much.
+    /// Of the whole process. The `offsets` state may take a part of it.
     pub memory_bytes: usize,
     pub pages: PageLimits,
 }
@@ -141,6 +143,7 @@ pub struct HandlerState {
     monitor: Mutex<Monitor>,
     failures: Mutex<reports::Failures>,
     mirror_reports: Mutex<reports::MirrorReports>,
+    reported_owners: Mutex<ReportedOwners>,
     offset_changes: Arc<Mutex<ChangeTracker>>,
     pub(crate) log_ends: Arc<LogEnds>,
     pub(crate) metrics: HandlerMetrics,
@@ -154,6 +157,7 @@ impl HandlerState {
             monitor: Mutex::default(),
             failures: Mutex::default(),
             mirror_reports: Mutex::default(),
+            reported_owners: Mutex::default(),
             offset_changes: Arc::default(),
             log_ends: Arc::default(),
             metrics: HandlerMetrics::new()?,

@@ -1,8 +1,10 @@
 //! The stored state of transactions.
 
+use super::admission::Verdict;
 use super::{Backend, Handlers};
 use crate::command::OffsetsCommand;
 use crate::offsets::OffsetsState;
+use crate::offsets::growth::Growth;
 use control_api::calls::{
     ChangeTransactions, Handler, LoadTransactions, Outcome, ResolveTransactions, Results,
     SummarizeTransactions,
@@ -12,8 +14,21 @@ use control_api::transactions::RESOLUTIONS_MAX;
 
 impl<B: Backend> Handler<ChangeTransactions> for Handlers<B> {
     async fn handle(&self, call: ChangeTransactions) -> Outcome<ChangeTransactions> {
-        let command = OffsetsCommand::ChangeTransactions(call.0);
-        let results: Results = self.change_offsets_at_level(command).await?;
+        let admitted = self.admit(call.0, |state, admission, change| {
+            admission.limit_transaction(change, Growth::of_transaction(state, change));
+            Verdict::Propose
+        })?;
+        let changing =
+            self.change_offsets_at_level(OffsetsCommand::ChangeTransactions(admitted.changes));
+        // Proposed together, the two commands share a flush. An id whose owner is lost owns itself.
+        let owning = async {
+            if !admitted.owner_changes.is_empty() {
+                let command = OffsetsCommand::ChangeGroups(admitted.owner_changes);
+                let _: Result<Results, _> = self.change_offsets(command).await;
+            }
+        };
+        let (applied, ()) = futures::future::join(changing, owning).await;
+        let results = admitted.answers.complete(applied?);
         self.metrics().count_transaction_changes(&results);
         Ok(results)
     }

@@ -60,6 +60,7 @@ pub(crate) fn import<'a>(
         let group = Arc::make_mut(state.groups.get_or_default(group.into()));
         group.offsets.insert((one.topic, one.partition), committed);
     }
+    state.recount();
     state
 }
 

@@ -4,14 +4,16 @@
 
 use super::share::{ShareImage, ShareStore};
 use super::staged_index::Offsets;
-use super::{Committed, Completed, ConsumerGroup, OffsetsState};
-use control_api::codec::{CodecError, check_level};
+use super::{ArchivedConsumerGroup, Committed, ConsumerGroup, OffsetsState};
+use control_api::codec::{self, CodecError, Format, check_level};
 use control_api::groups::Authority;
 use control_api::ids::TopicId;
 use control_api::level::Level;
-use control_api::sections::{SectionId, Sectioned, Sections};
+use control_api::owners::{OwnerReport, Subject};
+use control_api::sections::{BorrowedSections, SectionId, SectionSource, Sectioned, Sections};
 use control_api::transactions::record::TransactionRecord;
-use rkyv::{Archive, Deserialize, Serialize};
+use rkyv::rancor::Fallible;
+use rkyv::{Archive, Deserialize, Place, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -25,6 +27,11 @@ const STAGED_OFFSETS: SectionId = SectionId::new(7, 1);
 const EXPIRED_TRANSACTIONS: SectionId = SectionId::new(8, 1);
 const REFUSED_TRANSACTIONS: SectionId = SectionId::new(9, 1);
 const SHARES: SectionId = SectionId::new(10, 1);
+const GROUP_OWNERS: SectionId = SectionId::new(11, 1);
+const ID_OWNERS: SectionId = SectionId::new(12, 1);
+
+/// By principal: the names of the groups or the transactional ids that it owns.
+type Owned = BTreeMap<String, Vec<String>>;
 
 /// By group name: the assignment epochs (KIP-1251) of each member, in the order of the stored members.
 type AssignmentEpochs = BTreeMap<String, Vec<Vec<i32>>>;
@@ -40,6 +47,14 @@ pub struct OffsetsImage {
     transactions: TransactionsImage,
     /// Empty below feature level 10.
     shares: ShareImage,
+    /// Empty below feature level 11.
+    owners: OwnersImage,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+struct OwnersImage {
+    groups: Owned,
+    ids: Owned,
 }
 
 /// Empty below feature level 9.
@@ -66,15 +81,34 @@ impl Sectioned for OffsetsImage {
         sections.put(EXPIRED_TRANSACTIONS, &self.transactions.expired);
         sections.put(REFUSED_TRANSACTIONS, &self.transactions.refused);
         sections.put(SHARES, &self.shares);
+        sections.put(GROUP_OWNERS, &self.owners.groups);
+        sections.put(ID_OWNERS, &self.owners.ids);
     }
 
     fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
+        OffsetsImage::take_from(sections)
+    }
+}
+
+impl OffsetsImage {
+    /// As [`codec::decode`], with less memory.
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        let kind = Self::KINDS[0];
+        match bytes.strip_prefix(&[kind.kind, kind.newest]) {
+            Some(archive) => BorrowedSections::decode(kind, kind.newest, archive, Self::take_from),
+            None => codec::decode(bytes),
+        }
+    }
+
+    fn take_from(sections: &mut impl SectionSource) -> Result<Self, CodecError> {
         let feature_level = sections.take(FEATURE_LEVEL)?;
         check_level(feature_level)?;
         let mut groups: Vec<(String, GroupImage)> = sections.take(GROUPS)?;
         let mut epochs: AssignmentEpochs = sections.take(ASSIGNMENT_EPOCHS)?;
         for (name, group) in &mut groups {
-            if let (Some(completed), Some(epochs)) = (&mut group.completed, epochs.remove(name)) {
+            if let Some(epochs) = epochs.remove(name)
+                && let Some(completed) = &mut Arc::make_mut(&mut group.0).completed
+            {
                 completed.members.set_assignment_epochs(epochs);
             }
         }
@@ -84,6 +118,10 @@ impl Sectioned for OffsetsImage {
             removed: sections.take(REMOVED)?,
             claimed: sections.take(CLAIMED)?,
             shares: sections.take(SHARES)?,
+            owners: OwnersImage {
+                groups: sections.take(GROUP_OWNERS)?,
+                ids: sections.take(ID_OWNERS)?,
+            },
             transactions: TransactionsImage {
                 records: sections.take(TRANSACTIONS)?,
                 staged: sections.take(STAGED_OFFSETS)?,
@@ -96,44 +134,42 @@ impl Sectioned for OffsetsImage {
 
 fn assignment_epochs(groups: &[(String, GroupImage)]) -> AssignmentEpochs {
     let of_group = |(name, group): &(String, GroupImage)| {
-        let epochs = group.completed.as_ref()?.members.assignment_epochs();
+        let epochs = group.0.completed.as_ref()?.members.assignment_epochs();
         let has_any = epochs.iter().any(|member| !member.is_empty());
         has_any.then(|| (name.clone(), epochs))
     };
     groups.iter().filter_map(of_group).collect()
 }
 
-/// One group as a snapshot holds it.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
-struct GroupImage {
-    coordinator_epoch: i32,
-    generation: i32,
-    offsets: BTreeMap<(TopicId, u32), Committed>,
-    completed: Option<Completed>,
-    offsets_deleted: Authority,
-}
+/// Shares a group with the state, and is archived as the group itself.
+#[derive(Clone, Debug, PartialEq)]
+struct GroupImage(Arc<ConsumerGroup>);
 
-impl From<&ConsumerGroup> for GroupImage {
-    fn from(group: &ConsumerGroup) -> Self {
-        GroupImage {
-            coordinator_epoch: group.coordinator_epoch,
-            generation: group.generation,
-            offsets: group.offsets.clone(),
-            completed: group.completed.clone(),
-            offsets_deleted: group.offsets_deleted,
-        }
+impl Archive for GroupImage {
+    type Archived = ArchivedConsumerGroup;
+    type Resolver = <ConsumerGroup as Archive>::Resolver;
+
+    fn resolve(&self, resolver: Self::Resolver, out: Place<ArchivedConsumerGroup>) {
+        ConsumerGroup::resolve(&self.0, resolver, out);
     }
 }
 
-impl From<GroupImage> for ConsumerGroup {
-    fn from(stored: GroupImage) -> Self {
-        ConsumerGroup {
-            coordinator_epoch: stored.coordinator_epoch,
-            generation: stored.generation,
-            offsets: stored.offsets,
-            completed: stored.completed,
-            offsets_deleted: stored.offsets_deleted,
-        }
+impl<S: Fallible + ?Sized> Serialize<S> for GroupImage
+where
+    ConsumerGroup: Serialize<S>,
+{
+    fn serialize(&self, serializer: &mut S) -> Result<Self::Resolver, S::Error> {
+        ConsumerGroup::serialize(&self.0, serializer)
+    }
+}
+
+impl<D: Fallible + ?Sized> Deserialize<GroupImage, D> for ArchivedConsumerGroup
+where
+    Self: Deserialize<ConsumerGroup, D>,
+{
+    fn deserialize(&self, deserializer: &mut D) -> Result<GroupImage, D::Error> {
+        let group = Deserialize::<ConsumerGroup, D>::deserialize(self, deserializer)?;
+        Ok(GroupImage(Arc::new(group)))
     }
 }
 
@@ -166,6 +202,7 @@ impl From<ImageV2> for OffsetsImage {
             claimed: stored.claimed,
             transactions: TransactionsImage::default(),
             shares: ShareImage::default(),
+            owners: OwnersImage::default(),
         }
     }
 }
@@ -200,7 +237,17 @@ impl OffsetsState {
         let staged = self.staged.iter();
         let staged =
             staged.map(|(group, id, offsets)| (group.clone(), id.clone(), offsets.clone()));
+        let mut owners = OwnersImage::default();
+        for (subject, principal) in self.accounts.owners() {
+            let owned = match subject.is_group() {
+                true => &mut owners.groups,
+                false => &mut owners.ids,
+            };
+            let names = owned.entry(principal.to_owned()).or_default();
+            names.push(subject.name().to_owned());
+        }
         OffsetsImage {
+            owners,
             transactions: TransactionsImage {
                 records: self.transactions().cloned().collect(),
                 staged: staged.collect(),
@@ -208,7 +255,7 @@ impl OffsetsState {
                 refused: self.transactions.refused.clone(),
             },
             groups: groups
-                .map(|(name, group)| (name.to_string(), GroupImage::from(&**group)))
+                .map(|(name, group)| (name.to_string(), GroupImage(group.clone())))
                 .collect(),
             removed: self.removed.clone(),
             claimed: self.claimed.clone(),
@@ -225,14 +272,13 @@ impl OffsetsState {
             feature_level: image.feature_level,
             ..OffsetsState::default()
         };
-        for (name, group) in image.groups {
-            let group = ConsumerGroup::from(group);
+        for (name, GroupImage(group)) in image.groups {
             for (key, committed) in &group.offsets {
                 state.size.add(committed.size());
                 *state.topics.get_or_default(key.0) += 1;
             }
             state.size.add(group.generation_size());
-            state.groups.insert(name.into(), Arc::new(group));
+            state.groups.insert(name.into(), group);
         }
         for record in image.transactions.records {
             state.transactions.insert(record);
@@ -242,6 +288,17 @@ impl OffsetsState {
         }
         state.transactions.expired = image.transactions.expired;
         state.transactions.refused = image.transactions.refused;
+        state.recount();
+        for (principal, groups) in &image.owners.groups {
+            for name in groups {
+                state.set_owner(OwnerReport::new(Subject::Group(name), principal));
+            }
+        }
+        for (principal, ids) in &image.owners.ids {
+            for id in ids {
+                state.set_owner(OwnerReport::new(Subject::TransactionalId(id), principal));
+            }
+        }
         state
     }
 }
@@ -271,12 +328,13 @@ impl From<ImageWithoutMembers> for OffsetsImage {
             claimed: BTreeMap::new(),
             transactions: TransactionsImage::default(),
             shares: ShareImage::default(),
+            owners: OwnersImage::default(),
         }
     }
 }
 
 impl From<&GroupImage> for GroupWithoutMembers {
-    fn from(new: &GroupImage) -> Self {
+    fn from(GroupImage(new): &GroupImage) -> Self {
         let offsets = new.offsets.iter().map(|(key, committed)| {
             let plain = PlainOffset {
                 offset: committed.offset,
@@ -308,12 +366,12 @@ impl From<GroupWithoutMembers> for GroupImage {
             };
             (key, committed)
         });
-        GroupImage {
+        GroupImage(Arc::new(ConsumerGroup {
             coordinator_epoch: old.coordinator_epoch,
             generation: old.generation,
             offsets: offsets.collect(),
             completed: None,
             offsets_deleted: Authority::default(),
-        }
+        }))
     }
 }

@@ -63,12 +63,7 @@ impl OffsetsState {
             _ => return Err(ControlError::FencedCommit),
         };
         let new = &amendment.members;
-        let ids: BTreeSet<&String> = new.iter().map(|member| &member.id).collect();
-        let instances: BTreeSet<&String> = new.iter().flat_map(|one| &one.instance_id).collect();
-        let is_replaced = |member: &StoredMember| {
-            let instance = member.instance_id.as_ref();
-            ids.contains(&member.id) || instance.is_some_and(|id| instances.contains(id))
-        };
+        let is_replaced = replaced_by(amendment);
         let replaced = generation.members.iter().filter(|one| is_replaced(one));
         let freed = replaced.map(StoredMember::bytes).sum();
         if let Some(StoredMembers::Classic(generation)) =
@@ -148,5 +143,16 @@ impl OffsetsState {
             completed.by = by;
             &mut completed.members
         }))
+    }
+}
+
+/// Whether a stored member is one that the amendment replaces.
+pub(super) fn replaced_by(amendment: &GenerationAmendment) -> impl Fn(&StoredMember) -> bool {
+    let new = &amendment.members;
+    let ids: BTreeSet<&String> = new.iter().map(|member| &member.id).collect();
+    let instances: BTreeSet<&String> = new.iter().flat_map(|one| &one.instance_id).collect();
+    move |member| {
+        let instance = member.instance_id.as_ref();
+        ids.contains(&member.id) || instance.is_some_and(|id| instances.contains(id))
     }
 }

@@ -6,13 +6,16 @@
 //! number for each shard does for all groups that were ever removed. From feature level 5 on, coordinators say more
 //! (`decided.rs`), and whatever is in the way it was said before is refused once they have.
 
+mod accounts;
 pub(crate) mod changes;
 mod committed;
 mod decided;
 mod expiry;
 pub(crate) mod export;
+pub(crate) mod growth;
 mod image;
 mod members;
+pub(crate) mod ownership;
 mod roster;
 mod share;
 mod staged;
@@ -20,11 +23,14 @@ mod staged_index;
 mod transaction_store;
 mod transactions;
 mod unsubscribed;
+pub(crate) mod usage;
 pub(crate) mod view;
 
 pub use image::OffsetsImage;
-pub(crate) use transaction_store::TransactionStore;
+pub(crate) use share::PARTITIONS_MAX as SHARE_PARTITIONS_MAX;
+pub(crate) use transaction_store::{REFUSED_PARTITIONS, TransactionStore};
 
+use self::accounts::Accounts;
 use self::committed::Committed;
 use self::share::ShareStore;
 use self::staged_index::Staged;
@@ -37,6 +43,7 @@ use control_api::image::coordinator_shard;
 use control_api::level::Level;
 use control_api::map::Map;
 use control_api::message::{CommittedOffset, ControlError, OffsetSelection, Response};
+use control_api::owners::OwnerReport;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -59,6 +66,8 @@ pub struct OffsetsState {
     transactions: TransactionStore,
     staged: Staged,
     shares: ShareStore,
+    group_name_bytes: usize,
+    accounts: Accounts,
 }
 
 /// What some offsets and generations come to, which is bounded over all groups.
@@ -69,7 +78,8 @@ pub(crate) struct Size {
     pub(crate) generation_bytes: usize,
 }
 
-#[derive(Clone, Debug, PartialEq)]
+/// Snapshots store it as it is, so its fields never change.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
 struct ConsumerGroup {
     /// Under which somebody committed last, below feature level 5.
     coordinator_epoch: i32,
@@ -103,7 +113,9 @@ impl OffsetsState {
     pub fn apply(&mut self, command: &OffsetsCommand) -> Response {
         match command {
             OffsetsCommand::Commit { groups, commits } => {
-                let claims: Vec<_> = groups.iter().map(|claim| self.claim(claim)).collect();
+                let claim =
+                    |it: &GroupClaim| self.change_charged(&it.group, |state| state.claim(it));
+                let claims: Vec<_> = groups.iter().map(claim).collect();
                 let results = commits.iter().map(|commit| {
                     let position = commit.claim as usize;
                     let claim = groups.get(position).zip(claims.get(position));
@@ -111,7 +123,7 @@ impl OffsetsState {
                         invalid("the offset commit refers to a group that is not in the request")
                     })?;
                     result.clone()?;
-                    self.commit(&claim.group, commit)
+                    self.change_charged(&claim.group, |state| state.commit(&claim.group, commit))
                 });
                 Response::Done(results.collect())
             }
@@ -119,25 +131,28 @@ impl OffsetsState {
                 group,
                 coordinator_epoch,
                 partitions,
-            } => Response::Done(vec![self.delete_offsets(
-                group,
-                *coordinator_epoch,
-                partitions,
-            )]),
+            } => Response::Done(vec![self.change_charged(group, |state| {
+                state.delete_offsets(group, *coordinator_epoch, partitions)
+            })]),
             OffsetsCommand::ForgetTopics(topics) => {
                 self.forget(&topics.iter().copied().collect());
                 Response::Done(vec![Ok(())])
             }
             OffsetsCommand::DeleteGroups(groups) => {
-                let results = groups.iter().map(|deletion| self.delete_group(deletion));
+                let results = groups
+                    .iter()
+                    .map(|it| self.change_charged(&it.group, |state| state.delete_group(it)));
                 Response::Done(results.collect())
             }
             OffsetsCommand::ExpireOffsets { expiry, groups } => {
-                self.expire(*expiry, groups);
+                for expired in groups {
+                    let one = std::slice::from_ref(expired);
+                    self.change_charged(&expired.group, |state| state.expire(*expiry, one));
+                }
                 Response::Done(vec![Ok(())])
             }
             OffsetsCommand::ExpireUnsubscribed(offsets) => {
-                self.expire_unsubscribed(offsets);
+                self.change_charged(&offsets.group, |state| state.expire_unsubscribed(offsets));
                 Response::Done(vec![Ok(())])
             }
             OffsetsCommand::RaiseFeatureLevel(level) => {
@@ -153,14 +168,25 @@ impl OffsetsState {
                 Response::Done(results.collect())
             }
             OffsetsCommand::ChangeShares(changes) => {
-                let outcomes = changes.iter().map(|change| self.shares.apply(change));
+                let outcomes = changes
+                    .iter()
+                    .map(|it| self.change_charged(&it.group, |state| state.shares.apply(it)));
                 Response::SharesChanged(outcomes.collect())
             }
             OffsetsCommand::ImportOffsets(groups) => {
-                Response::Done(groups.iter().map(|it| self.import_offsets(it)).collect())
+                let results = groups
+                    .iter()
+                    .map(|it| self.change_charged(&it.group, |state| state.import_offsets(it)));
+                Response::Done(results.collect())
             }
             OffsetsCommand::ChangeGroups(changes) => {
-                let results = changes.iter().map(|change| self.change_group(change));
+                let results = changes.iter().map(|change| match OwnerReport::of(change) {
+                    Some(report) if self.feature_level >= Level::OWNERS => {
+                        self.set_owner(report);
+                        Ok(())
+                    }
+                    _ => self.change_charged(&change.group, |state| state.change_group(change)),
+                });
                 Response::Done(results.collect())
             }
         }
@@ -218,14 +244,6 @@ impl OffsetsState {
 
     pub fn group_count(&self) -> usize {
         self.groups.len()
-    }
-
-    pub(crate) fn size(&self) -> Size {
-        self.size
-    }
-
-    pub(crate) fn transaction_bytes(&self) -> usize {
-        self.transactions.bytes
     }
 
     pub(crate) fn shares(&self) -> &ShareStore {
@@ -363,15 +381,17 @@ impl OffsetsState {
     }
 
     fn forget(&mut self, topics: &BTreeSet<TopicId>) {
-        self.shares.forget(topics);
         let names: Vec<Arc<str>> = self.groups.keys().cloned().collect();
         for name in names {
             let offsets = self.groups.get(&name).map(|group| &group.offsets);
             let keys = offsets.into_iter().flat_map(BTreeMap::keys);
             let keys = keys.filter(|(topic, _)| topics.contains(topic));
             let keys: Vec<_> = keys.copied().collect();
-            self.remove_offsets(&name, &keys);
-            self.drop_staged(&name, |(topic, _), _| topics.contains(topic));
+            self.change_charged(&name, |state| {
+                state.remove_offsets(&name, &keys);
+                state.drop_staged(&name, |(topic, _), _| topics.contains(topic));
+                state.shares.remove_topics(&name, topics.iter());
+            });
         }
     }
 

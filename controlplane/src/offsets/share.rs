@@ -1,5 +1,6 @@
 //! The delivery state of every share group, by partition. [`control_api::share`] describes the protocol.
 
+use super::usage::Usage;
 use control_api::ids::TopicId;
 use control_api::map::Map;
 use control_api::message::ControlError;
@@ -9,12 +10,12 @@ use control_api::share::{
 };
 use control_api::share_delta;
 use rkyv::{Archive, Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
 // Applying a command depends on these limits, so another value needs another feature level.
-const PARTITIONS_MAX: usize = 250_000;
+pub(crate) const PARTITIONS_MAX: usize = 250_000;
 const RANGES_MAX: usize = 1_000_000;
 /// A partition may always have this many, so that groups with large states do not stop the others.
 const RANGES_GUARANTEED: usize = 8;
@@ -182,12 +183,29 @@ impl ShareStore {
     }
 
     pub(super) fn check_reset(&self, group: &str, reset: &ShareReset) -> Result<(), ControlError> {
+        self.check_room(self.added_by(group, reset))
+    }
+
+    /// How many of the reset's partitions have no state yet.
+    pub(super) fn added_by(&self, group: &str, reset: &ShareReset) -> usize {
         let starts = reset.starts.iter();
-        self.check_room(
-            starts
-                .filter(|(it, _)| self.entry(group, *it).is_none())
-                .count(),
-        )
+        starts
+            .filter(|(it, _)| self.entry(group, *it).is_none())
+            .count()
+    }
+
+    pub(super) fn usage_of(&self, group: &str) -> Usage {
+        let mut usage = Usage::default();
+        for entry in self
+            .groups
+            .get(group)
+            .into_iter()
+            .flat_map(|it| it.values())
+        {
+            usage.share_partitions += 1;
+            usage.share_range_bytes += entry.state.ranges.len() * size_of::<StoredRange>();
+        }
+        usage
     }
 
     pub(super) fn reset(&mut self, group: &str, reset: &ShareReset) {
@@ -208,12 +226,6 @@ impl ShareStore {
         let partitions = self.groups.take(group).unwrap_or_default();
         for (partition, entry) in partitions.iter() {
             self.uncount(*partition, entry);
-        }
-    }
-
-    pub(super) fn forget(&mut self, topics: &BTreeSet<TopicId>) {
-        for group in Vec::from_iter(self.groups.keys().cloned()) {
-            self.remove_topics(&group, topics.iter());
         }
     }
 
@@ -261,7 +273,11 @@ impl ShareStore {
         }
     }
 
-    fn remove_topics<'a>(&mut self, group: &str, topics: impl Iterator<Item = &'a TopicId>) {
+    pub(super) fn remove_topics<'a>(
+        &mut self,
+        group: &str,
+        topics: impl Iterator<Item = &'a TopicId>,
+    ) {
         let Some(mut partitions) = self.groups.take(group) else {
             return;
         };
@@ -408,7 +424,7 @@ mod tests {
             ShareOutcome::Done
         );
         assert!(ShareStore::from_image(store.to_image()) == store);
-        store.forget(&BTreeSet::from([TOPIC]));
+        store.remove_topics("g", [TOPIC].iter());
         assert_eq!(
             store,
             ShareStore {

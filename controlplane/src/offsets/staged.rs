@@ -87,8 +87,12 @@ impl OffsetsState {
         };
         for (key, offset) in new {
             self.size.add(offset.size());
+            self.transactions.staged_metadata_bytes += offset.metadata.len();
             match offsets.insert(key, offset) {
-                Some(replaced) => self.size.take(replaced.size()),
+                Some(replaced) => {
+                    self.size.take(replaced.size());
+                    self.transactions.staged_metadata_bytes -= replaced.metadata.len();
+                }
                 None => {
                     *self.topics.get_or_default(key.0) += 1;
                     self.transactions.staged_offsets += 1;
@@ -101,20 +105,25 @@ impl OffsetsState {
     pub(super) fn end_staged(&mut self, id: &str, commit: bool) {
         let groups = self.staged.groups_of.get(id).cloned().unwrap_or_default();
         for name in groups {
-            let offsets = self.take_staged(&name, id, |_, _| true);
-            if !commit {
+            self.change_charged(&name, |state| {
+                let offsets = state.take_staged(&name, id, |_, _| true);
+                if commit {
+                    state.commit_staged(&name, offsets);
+                }
+            });
+        }
+    }
+
+    fn commit_staged(&mut self, name: &str, offsets: Offsets) {
+        let group = Arc::make_mut(self.groups.get_or_default(name.into()));
+        for (key, offset) in offsets {
+            if (group.offsets.get(&key)).is_some_and(|last| last.by > offset.by) {
                 continue;
             }
-            let group = Arc::make_mut(self.groups.get_or_default(name.into()));
-            for (key, offset) in offsets {
-                if (group.offsets.get(&key)).is_some_and(|last| last.by > offset.by) {
-                    continue;
-                }
-                self.size.add(offset.size());
-                match group.offsets.insert(key, offset) {
-                    Some(replaced) => self.size.take(replaced.size()),
-                    None => *self.topics.get_or_default(key.0) += 1,
-                }
+            self.size.add(offset.size());
+            match group.offsets.insert(key, offset) {
+                Some(replaced) => self.size.take(replaced.size()),
+                None => *self.topics.get_or_default(key.0) += 1,
             }
         }
     }
@@ -151,6 +160,7 @@ impl OffsetsState {
         self.transactions.staged_offsets -= taken.len();
         for (key, offset) in &taken {
             self.size.take(offset.size());
+            self.transactions.staged_metadata_bytes -= offset.metadata.len();
             uncount(&mut self.topics, key.0);
         }
         taken
@@ -181,6 +191,6 @@ impl OffsetsState {
 }
 
 /// Both indexes hold both names.
-fn name_bytes(group: &str, id: &str) -> usize {
+pub(super) fn name_bytes(group: &str, id: &str) -> usize {
     2 * (group.len() + id.len())
 }

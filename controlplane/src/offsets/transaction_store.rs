@@ -2,6 +2,7 @@
 
 use crate::rules::Rules;
 use control_api::groups::Authority;
+use control_api::ids::TopicId;
 use control_api::image::coordinator_shard;
 use control_api::map::Map;
 use control_api::message::ControlError;
@@ -12,6 +13,10 @@ use control_api::transactions::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
+
+/// From feature level 11 on, the leader refuses an `Add` by proposing it with only this partition.
+/// A refusal must be in the log, so that a delayed copy of the change is refused too.
+pub(crate) const REFUSED_PARTITIONS: [PartitionId; 1] = [(TopicId([0; 16]), u32::MAX)];
 
 /// A clone takes constant time, so long scans run on one, without the lock of the state.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -25,7 +30,9 @@ pub(crate) struct TransactionStore {
     pub(super) refused: BTreeMap<u32, Authority>,
     /// The size of the records, and of the names under which offsets are staged.
     pub(super) bytes: usize,
+    pub(super) id_name_bytes: usize,
     pub(super) staged_offsets: usize,
+    pub(super) staged_metadata_bytes: usize,
 }
 
 impl TransactionStore {
@@ -83,6 +90,7 @@ impl TransactionStore {
             self.by_producer.insert(producer_id, id.clone());
         }
         self.bytes += record.bytes();
+        self.id_name_bytes += id.len();
         self.records.insert(id, record);
     }
 
@@ -187,6 +195,7 @@ impl TransactionStore {
             return;
         };
         self.bytes -= record.bytes();
+        self.id_name_bytes -= id.len();
         for producer_id in producer_ids(record) {
             self.by_producer.remove(&producer_id);
         }

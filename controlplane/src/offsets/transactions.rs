@@ -3,10 +3,15 @@
 //! A change that ends a transaction also commits or drops its staged offsets (`staged.rs`), and never fails for lack of space.
 
 use super::OffsetsState;
-use super::transaction_store::{TransactionStore, exceeds_partitions, is_reserved, raise};
+use super::ownership::Owner;
+use super::transaction_store::{
+    REFUSED_PARTITIONS, TransactionStore, exceeds_partitions, is_reserved, raise,
+};
 use crate::rules::Rules;
 use control_api::image::coordinator_shard;
+use control_api::level::Level;
 use control_api::message::ControlError;
+use control_api::owners::Subject;
 use control_api::transactions::record::{
     Ending, TransactionAction, TransactionChange, TransactionRecord,
 };
@@ -91,12 +96,25 @@ impl OffsetsState {
                 self.transactions.insert(record);
             }
         }
+        self.recount();
     }
 
     pub(super) fn change_transaction(
         &mut self,
         change: &TransactionChange,
     ) -> Result<(), ControlError> {
+        let subject = Subject::TransactionalId(&change.id);
+        if self.principal_of(subject).is_none() {
+            return self.apply_to_record(change);
+        }
+        let before = self.usage_of(Owner::Itself(subject));
+        let result = self.apply_to_record(change);
+        let after = self.usage_of(Owner::Itself(subject));
+        self.accounts.charge(subject, before, after);
+        result
+    }
+
+    fn apply_to_record(&mut self, change: &TransactionChange) -> Result<(), ControlError> {
         let (id, by) = (change.id.as_str(), change.by);
         let shard = coordinator_shard(id);
         if self.claimed.get(&shard) != Some(&by.epoch) {
@@ -118,6 +136,14 @@ impl OffsetsState {
                 self.transactions.remove(id);
                 raise(&mut self.transactions.expired, shard, by);
                 return Ok(());
+            }
+            TransactionAction::Add(partitions)
+                if *partitions == REFUSED_PARTITIONS && self.feature_level >= Level::OWNERS =>
+            {
+                let text = "the controllers have no room for more transactions of this owner";
+                return self
+                    .transactions
+                    .check_growth(shard, by, Some(text.to_owned()), rules);
             }
             TransactionAction::Add(partitions) if is_reserved(record, partitions) => {}
             TransactionAction::Add(partitions) => {

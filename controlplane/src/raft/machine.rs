@@ -361,9 +361,10 @@ struct Captured<M> {
 }
 
 impl<M: Machine> Captured<M> {
-    fn encode(&self) -> Snapshot {
+    /// Releases the state, because commands copy what they change while it is held.
+    fn encode(self) -> Snapshot {
         Snapshot {
-            meta: self.meta.clone(),
+            meta: self.meta,
             snapshot: self.digests.seal(self.machine.to_bytes()).into(),
         }
     }

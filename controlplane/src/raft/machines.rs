@@ -4,7 +4,7 @@ use super::machine::Machine;
 use crate::command::{ExtraMetaCommand, MetaCommand, OffsetsCommand};
 use crate::legacy::Replay;
 use crate::meta::{Elections, MetaState};
-use crate::offsets::OffsetsState;
+use crate::offsets::{OffsetsImage, OffsetsState};
 use control_api::codec::{self, CodecError};
 use control_api::ids::Position;
 use control_api::image::MetadataEvent;
@@ -81,7 +81,7 @@ impl Machine for OffsetsState {
     }
 
     fn from_bytes(bytes: &[u8]) -> Result<Self, CodecError> {
-        let state = OffsetsState::from_image(codec::decode(bytes)?);
+        let state = OffsetsState::from_image(OffsetsImage::decode(bytes)?);
         codec::check_level(state.feature_level())?;
         Ok(state)
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  0          8        12       20
-//!  | MILLSNAP | crc32c | length | codec bytes of SnapshotFile
+//!  | MILLSNAP | crc32c | length | tag and archive of `Content`
 //! ```
 //! Integers are little-endian; the checksum covers what `length` counts. A new snapshot is written beside the old one,
 //! flushed, and renamed over it, so a crash leaves one or the other.
@@ -12,12 +12,16 @@ use super::wire::WireSnapshotMeta;
 use crate::clock::since_1970_ms;
 use crate::limits::SNAPSHOT_BYTES_MAX;
 use bytes::Bytes;
-use control_api::codec::{self, Format};
-use control_api::formats;
+use control_api::codec::{self, CodecError, Kind, Tag};
+use control_api::in_place::UnreadBytes;
 use control_api::level::Level;
+use crc32c::Crc32cWriter;
+use rkyv::rancor;
+use rkyv::ser::writer::IoWriter;
+use rkyv::with::AsVec;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, BufWriter, Cursor, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -26,13 +30,25 @@ const HEADER_BYTES: usize = 20;
 const FILE_NAME: &str = "snapshot";
 const TEMPORARY_NAME: &str = "snapshot.new";
 
-#[derive(Archive, Serialize, Deserialize)]
-struct SnapshotFile {
+const KIND: Kind = Kind {
+    kind: 224,
+    name: "SnapshotFile",
+    newest: 1,
+};
+
+#[derive(Archive, Serialize)]
+struct Content<'a> {
     meta: WireSnapshotMeta,
-    state: Vec<u8>,
+    #[rkyv(with = AsVec)]
+    state: &'a [u8],
 }
 
-formats! { struct SnapshotFile: 224 }
+/// Reads the archive of [`Content`].
+#[derive(Archive, Deserialize)]
+struct ReadContent {
+    meta: WireSnapshotMeta,
+    state: UnreadBytes,
+}
 
 /// Where the snapshot of one group is kept. Its calls block; clones share one lock.
 #[derive(Clone)]
@@ -65,7 +81,10 @@ impl SnapshotStore {
             return Ok(());
         }
         let temporary = self.directory.join(TEMPORARY_NAME);
-        let written = write_flushed(&temporary, &encode_snapshot(level, meta, state));
+        let written = File::create(&temporary).and_then(|file| {
+            write_snapshot(BufWriter::new(&file), level, meta, state)?;
+            file.sync_all()
+        });
         if let Err(error) = written {
             // A part of it would only take the room that the next try needs; if it cannot be removed, that try truncates it.
             let _ = fs::remove_file(&temporary);
@@ -96,24 +115,52 @@ impl SnapshotStore {
     }
 }
 
-fn write_flushed(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = File::create(path)?;
-    file.write_all(bytes)?;
-    file.sync_all()
+/// Makes no copy of the state.
+fn write_snapshot(
+    mut file: impl Write + Seek,
+    level: Level,
+    meta: &SnapshotMeta,
+    state: &[u8],
+) -> io::Result<()> {
+    file.write_all(&[0; HEADER_BYTES])?;
+    let mut body = Crc32cWriter::new(&mut file);
+    let tag = Tag {
+        kind: KIND.kind,
+        version: KIND.newest,
+    };
+    body.write_all(&codec::write_tag(tag, level, Vec::new()))?;
+    let meta = meta.into();
+    let content = Content { meta, state };
+    rkyv::api::high::to_bytes_in::<_, rancor::BoxedError>(&content, IoWriter::new(&mut body))
+        .map_err(io::Error::other)?;
+    let checksum = body.crc32c();
+    let length = file.stream_position()? - HEADER_BYTES as u64;
+    file.rewind()?;
+    file.write_all(MAGIC)?;
+    file.write_all(&checksum.to_le_bytes())?;
+    file.write_all(&length.to_le_bytes())?;
+    file.flush()
 }
 
 /// A whole snapshot file, as [`read_snapshot`] reads it.
 pub fn encode_snapshot(level: Level, meta: &SnapshotMeta, state: &[u8]) -> Vec<u8> {
-    let content = SnapshotFile {
-        meta: meta.into(),
-        state: state.to_vec(),
-    };
-    let mut file = content.write(level, vec![0; HEADER_BYTES]);
-    let (header, body) = file.split_at_mut(HEADER_BYTES);
-    header[..8].copy_from_slice(MAGIC);
-    header[8..12].copy_from_slice(&crc32c::crc32c(body).to_le_bytes());
-    header[12..].copy_from_slice(&(body.len() as u64).to_le_bytes());
+    let mut file = Vec::new();
+    write_snapshot(Cursor::new(&mut file), level, meta, state)
+        .expect("writing to a Vec cannot fail");
     file
+}
+
+fn read_content(body: &[u8]) -> Result<ReadContent, CodecError> {
+    match *body {
+        [kind, version, ref archive @ ..] if kind == KIND.kind => {
+            codec::read_newest(KIND, version, archive)
+        }
+        [found, _, ..] => Err(CodecError::Foreign {
+            found,
+            wanted: KIND.kind,
+        }),
+        _ => Err(CodecError::Empty),
+    }
 }
 
 /// Reads a whole snapshot file: what it covers, and the state machine's bytes.
@@ -135,9 +182,10 @@ pub fn read_snapshot(mut file: impl Read) -> io::Result<(SnapshotMeta, Bytes)> {
     if crc32c::crc32c(&body).to_le_bytes() != checksum {
         return Err(damaged("its checksum does not match"));
     }
-    let file: SnapshotFile = codec::decode(&body).map_err(|error| damaged(&error.to_string()))?;
-    let meta = SnapshotMeta::try_from(file.meta)?;
-    Ok((meta, file.state.into()))
+    let content = read_content(&body).map_err(|error| damaged(&error.to_string()))?;
+    let meta = SnapshotMeta::try_from(content.meta)?;
+    let state = content.state.range_in(&body);
+    Ok((meta, Bytes::from(body).slice(state)))
 }
 
 fn damaged(why: &str) -> io::Error {

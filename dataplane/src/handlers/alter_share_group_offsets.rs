@@ -58,6 +58,7 @@ async fn alter<'a, I: Io>(
 ) -> Result<Vec<Topic<'a>>, ErrorCode> {
     groups::authorize(&context.access, request.group_id)?;
     Staleness::of_coordinator(services).check_coordinator()?;
+    groups::report_owner(services, context, request.group_id).await;
     let (image, mut pace) = (services.image(), Pace::default());
     let (mut topics, mut starts) = (Vec::new(), BTreeMap::new());
     for topic in request.topics.iter() {

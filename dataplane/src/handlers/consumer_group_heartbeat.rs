@@ -229,6 +229,9 @@ async fn ask<I: Io>(
     if services.image().feature_level < Level::GROUPS {
         return Err(ErrorCode::UnsupportedVersion);
     }
+    if request.member_epoch == 0 {
+        super::groups::report_owner(services, context, request.group_id).await;
+    }
     let instance_id = request.instance_id.map(Name::from);
     let asked: Result<BeatAnswer, ErrorCode> = match request.member_epoch {
         LEAVES | RETURNS => {

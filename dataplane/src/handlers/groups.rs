@@ -10,7 +10,9 @@ use crate::messages::group::{
 };
 use crate::partition::routes::ShardId;
 use crate::request::access::Access;
+use crate::request::context::RequestContext;
 use crate::request::errors::control_error_code;
+use crate::shard::owner_reports;
 use crate::shard::question::Answer;
 use crate::shard::services::Services;
 use crate::task::calls::{Call, CallId};
@@ -19,6 +21,7 @@ use control_api::calls::{FindGroups, SummarizeGroups};
 use control_api::groups::{GroupSummaries, GroupSummary};
 use control_api::level::Level;
 use control_api::message::ControlError;
+use control_api::owners::Subject;
 use wire::ErrorCode;
 
 /// Bytes of names that one question carries; more become several.
@@ -39,6 +42,15 @@ pub(super) fn authorize(access: &Access<'_>, group: &str) -> Result<(), ErrorCod
         true => Ok(()),
         false => Err(ErrorCode::GroupAuthorizationFailed),
     }
+}
+
+/// Has the group's state charged to the client's principal. The client must be authorized.
+pub(super) async fn report_owner<I: Io>(
+    services: &Services<I>,
+    context: &RequestContext<'_>,
+    group: &str,
+) {
+    owner_reports::report(services, context.peer.principal(), Subject::Group(group)).await;
 }
 
 /// The groups on which the client has the API's permission, and the others.

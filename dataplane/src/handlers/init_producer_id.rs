@@ -12,8 +12,10 @@ use crate::request::errors::RequestError;
 use crate::request::later::{Handled, Later};
 use crate::request::respond::AnswerTo;
 use crate::request::respond::respond;
+use crate::shard::owner_reports;
 use crate::shard::services::Services;
 use crate::transactions::producer_ids::{ProducerIds, producer_id};
+use control_api::owners::Subject;
 use control_api::security::acl::{Operation, ResourceType};
 use control_api::transactions::Producer;
 use std::cell::RefCell;
@@ -38,6 +40,12 @@ pub(crate) async fn handle<I: Io>(
     let allowed = authorize(&context.access, request).await;
     let checked = allowed.and(check(request));
     if let (Ok(()), Some(id)) = (checked, request.transactional_id) {
+        owner_reports::report(
+            services,
+            context.peer.principal(),
+            Subject::TransactionalId(id),
+        )
+        .await;
         let producer = init_transactional(services, context, request, id).await;
         encode(context.to, producer, answer)?;
         return Ok(Handled::Answered);

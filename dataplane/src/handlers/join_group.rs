@@ -39,6 +39,7 @@ pub(crate) async fn handle<I: Io>(
         encode(context.to, Err(JoinRefusal::nameless(error)), answer).await?;
         return Ok(Handled::Answered);
     }
+    super::groups::report_owner(services, context, request.group_id).await;
     let id = new_id(services, context, request);
     let join = Box::new(owned(context, request, id));
     let (services, group, to) = (services.clone(), request.group_id.to_owned(), context.to);

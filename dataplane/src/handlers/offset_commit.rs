@@ -4,7 +4,7 @@
 //! Meanwhile its connection may begin further commits, which then share a flush.
 
 use super::commit_pipeline::{CommitPipeline, Permit};
-use super::groups::{authorize, change, change_result, send_change, sender};
+use super::groups::{authorize, change, change_result, report_owner, send_change, sender};
 use super::staleness::Staleness;
 use crate::groups::changes::bytes_of_offset;
 use crate::io::{Gather, Io};
@@ -111,6 +111,9 @@ pub(crate) async fn handle<I: Io>(
                 partitions,
             });
         }
+    }
+    if !commits.is_empty() {
+        report_owner(services, context, request.group_id).await;
     }
     let mut response = Response {
         to: context.to,

@@ -47,6 +47,9 @@ impl Sender<'_> {
         context: &RequestContext<'_>,
         body: HeartbeatBody,
     ) -> RosterAnswer {
+        if self.epoch == 0 {
+            groups::report_owner(services, context, self.group).await;
+        }
         let heartbeat = Box::new(Heartbeat {
             member_id: self.member.into(),
             epoch: self.epoch,

@@ -77,6 +77,9 @@ pub(crate) async fn handle<I: Io>(
             topics.push((topic.name, topic.topic_id, partitions));
         }
     }
+    if !commits.is_empty() {
+        super::groups::report_owner(services, context, request.group_id).await;
+    }
     for ((topic, partition), error) in stage(services, version, request, commits).await {
         topics[topic].2[partition].error_code = error as i16;
     }

@@ -22,6 +22,7 @@ mod moved_away;
 pub mod moves;
 pub(crate) mod new_epochs;
 mod opening_turns;
+pub(crate) mod owner_reports;
 pub mod peers;
 pub mod placement;
 pub mod question;
@@ -211,6 +212,7 @@ impl<I: Io> Shard<I> {
         });
         let metrics = Rc::new(ShardMetrics::new(parts.metrics));
         let services = Rc::new(Services {
+            owner_reports: Default::default(),
             broker: parts.broker,
             lease: partitions.lease.clone(),
             io: parts.io.clone(),

@@ -5,6 +5,7 @@ use crate::metrics::ShardMetrics;
 use crate::partition::lease::Lease;
 use crate::security::Security;
 use crate::shard::metadata_view::MetadataView;
+use crate::shard::owner_reports::OwnerReports;
 use crate::shard::peers::Peers;
 use crate::shard::ready::Readiness;
 use crate::shard::transaction_router::TransactionRouter;
@@ -21,6 +22,7 @@ pub(crate) struct Services<I: Io> {
     pub(crate) lease: Lease,
     pub(crate) peers: Rc<Peers<I>>,
     pub(crate) transaction_router: Rc<TransactionRouter<I>>,
+    pub(super) owner_reports: OwnerReports,
     pub(crate) readiness: Readiness<I>,
     pub(crate) security: Arc<Security>,
     pub(crate) metrics: Rc<ShardMetrics>,

@@ -1,0 +1,77 @@
+//! Tells the controllers which principal uses a group or a transactional id. Needs level 11.
+//!
+//! The calls and commands are released and cannot grow. So a report is a [`GroupChange`] whose
+//! epoch no coordinator has, and whose only offset has the principal as its metadata.
+
+use crate::groups::{Authority, GroupAction, GroupChange, PartitionOffset};
+use crate::ids::TopicId;
+
+const REPORT_EPOCH: i32 = i32::MIN;
+
+/// Longer principals are cut to this length.
+const PRINCIPAL_BYTES_MAX: usize = 256;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Subject<'a> {
+    Group(&'a str),
+    TransactionalId(&'a str),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct OwnerReport<'a> {
+    pub subject: Subject<'a>,
+    pub principal: &'a str,
+}
+
+impl<'a> Subject<'a> {
+    pub fn name(self) -> &'a str {
+        match self {
+            Subject::Group(name) | Subject::TransactionalId(name) => name,
+        }
+    }
+
+    pub fn is_group(self) -> bool {
+        matches!(self, Subject::Group(_))
+    }
+}
+
+impl<'a> OwnerReport<'a> {
+    pub fn new(subject: Subject<'a>, principal: &'a str) -> Self {
+        let principal = &principal[..principal.floor_char_boundary(PRINCIPAL_BYTES_MAX)];
+        OwnerReport { subject, principal }
+    }
+
+    /// `None` for an ordinary change.
+    pub fn of(change: &'a GroupChange) -> Option<Self> {
+        let GroupAction::Commit(offsets) = &change.action else {
+            return None;
+        };
+        let subject = match (change.by.epoch, change.by.number) {
+            (REPORT_EPOCH, 0) => Subject::Group(&change.group),
+            (REPORT_EPOCH, 1) => Subject::TransactionalId(&change.group),
+            _ => return None,
+        };
+        Some(OwnerReport::new(subject, &offsets.first()?.metadata))
+    }
+
+    pub fn to_change(self) -> GroupChange {
+        GroupChange {
+            group: self.subject.name().to_owned(),
+            by: Authority {
+                epoch: REPORT_EPOCH,
+                number: u64::from(!self.subject.is_group()),
+            },
+            action: GroupAction::Commit(vec![PartitionOffset {
+                topic: TopicId([0; 16]),
+                partition: 0,
+                offset: 0,
+                leader_epoch: 0,
+                metadata: self.principal.to_owned(),
+                timestamp_ms: 0,
+                retention_ms: 0,
+            }]),
+        }
+    }
+}

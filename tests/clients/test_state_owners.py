@@ -1,0 +1,88 @@
+"""One principal fills the controllers' budget, and the others continue."""
+
+import confluent_kafka
+import pytest
+
+from launcher import wait_until
+from secure import SecureCluster, password_of
+
+POLICY_VIOLATION = 44
+RETRIABLE = (3, 14, 15, 16, 51)
+PARTITIONS = 50
+HOG = 'kind="principal",owner="User:hog"'
+
+
+class SmallControllers(SecureCluster):
+    memory = "40MiB"
+
+    def flags(self, kind, number):
+        return super().flags(kind, number) | ({"memory": self.memory} if kind == "controller" else {})
+
+
+@pytest.fixture
+def secured(topic):
+    with SmallControllers({"CLIENT": "SASL_PLAINTEXT"}, shards=2) as cluster:
+        cluster.add_users("hog", "billing", "newcomer")
+        with cluster.admin() as admin:
+            admin.create_topic(topic, partitions=PARTITIONS)
+        yield cluster
+
+
+def settled(request):
+    return wait_until(lambda: [code for code in [request()] if code not in RETRIABLE], "a final error code")[0]
+
+
+def commit(client, group, topic):
+    partitions = [{"partition_index": number, "committed_offset": 1, "committed_metadata": "x" * 4096} for number in range(PARTITIONS)]
+    fields = {"group_id": group, "generation_id_or_member_epoch": -1, "topics": [{"name": topic, "partitions": partitions}]}
+    return settled(lambda: client.call("OffsetCommit", 8, **fields)["topics"][0]["partitions"][0]["error_code"])
+
+
+def run_transaction(cluster, user, topic):
+    settings = {
+        "bootstrap.servers": cluster.bootstrap,
+        "security.protocol": "SASL_PLAINTEXT",
+        "sasl.mechanism": "SCRAM-SHA-256",
+        "sasl.username": user,
+        "sasl.password": password_of(user),
+    }
+    consumer = confluent_kafka.Consumer(settings | {"group.id": user})
+    producer = confluent_kafka.Producer(settings | {"transactional.id": user})
+    producer.init_transactions(60)
+    producer.begin_transaction()
+    producer.produce(topic, b"value")
+    producer.send_offsets_to_transaction([confluent_kafka.TopicPartition(topic, 0, 1)], consumer.consumer_group_metadata(), 60)
+    producer.commit_transaction(60)
+    consumer.close()
+
+
+def test_the_largest_principal_is_refused_and_named_while_others_continue(secured, topic):
+    def page():
+        return secured.http("controller", 1, "/metrics")
+
+    run_transaction(secured, "billing", topic)
+    with secured.connect(user="hog") as hog:
+        codes = (commit(hog, f"run-{number}", topic) for number in range(1_000))
+        assert next(filter(None, codes)) == POLICY_VIOLATION
+    run_transaction(secured, "billing", topic)
+    run_transaction(secured, "newcomer", topic)
+    assert "state: principal User:hog has little or no room" in secured.execute("controller", "status").stdout
+    assert 'owner_at_limit{kind="principal",owner="User:billing"} 0\n' in page()
+
+    secured.restart("controller")
+    wait_until(lambda: f"millrace_controller_state_owner_at_limit{{{HOG}}} 1\n" in page(), "the owner after a restart")
+    with secured.connect(user="hog") as hog:
+        assert commit(hog, "again", topic) == POLICY_VIOLATION
+
+
+def test_a_controller_whose_memory_was_lowered_warns_and_keeps_applications_running(secured, topic):
+    run_transaction(secured, "billing", topic)
+    secured.memory = "128MiB"
+    secured.restart("controller")
+    with secured.connect(user="hog") as hog:
+        assert not any(commit(hog, f"run-{number}", topic) for number in range(60))
+        secured.memory = "40MiB"
+        secured.restart("controller")
+        wait_until(lambda: "too many committed offsets" in secured.log("controller"), "the warning")
+        assert [commit(hog, group, topic) for group in ("run-0", "new")] == [0, POLICY_VIOLATION]
+    run_transaction(secured, "billing", topic)
