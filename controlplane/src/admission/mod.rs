@@ -13,7 +13,7 @@ use crate::offsets::growth::Growth;
 use crate::offsets::ownership::Owner;
 use crate::offsets::usage::Usage;
 use crate::offsets::{OffsetsState, REFUSED_PARTITIONS};
-use control_api::groups::GroupChange;
+use control_api::groups::{GroupAction, GroupChange};
 use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::owners::{OwnerReport, Subject};
@@ -97,6 +97,22 @@ impl<'a> Admission<'a> {
         Ok(())
     }
 
+    pub(crate) fn admit_group_change(&mut self, change: &GroupChange) -> Result<(), ControlError> {
+        // Most commits fit even if all their offsets are new, which saves looking each one up.
+        if let GroupAction::Commit(offsets) = &change.action
+            && self.state.knows(&change.group)
+        {
+            let metadata_bytes = offsets.iter().map(|it| it.metadata.len()).sum();
+            let total = self.total + Usage::of_offsets(offsets.len(), metadata_bytes);
+            if self.budget.is_ample(&total) {
+                self.total = total;
+                return Ok(());
+            }
+        }
+        let growth = Growth::of_group(self.state, change);
+        self.admit(Subject::Group(&change.group), growth)
+    }
+
     /// Turns a change that may not be made into one that `apply` refuses.
     pub(crate) fn limit_transaction(&mut self, change: &mut TransactionChange, growth: Growth) {
         let is_refused = self
@@ -110,7 +126,7 @@ impl<'a> Admission<'a> {
         }
     }
 
-    /// The changes that store owners. They must follow the admitted ones, which create the subjects.
+    /// The changes that store owners. They must follow those that create the subjects.
     pub(crate) fn into_owner_changes(self) -> Vec<GroupChange> {
         self.owner_changes
     }

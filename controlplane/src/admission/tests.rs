@@ -51,28 +51,24 @@ impl Leader {
         self.state.apply(&owners);
     }
 
-    /// Returns whether the command was admitted.
-    fn propose(&mut self, subject: Subject<'_>, growth: Growth, command: OffsetsCommand) -> bool {
-        let mut admission = Admission::new(&self.state, &mut self.reported, self.memory_bytes);
-        if admission.admit(subject, growth).is_err() {
-            return false;
-        }
-        let owners = OffsetsCommand::ChangeGroups(admission.into_owner_changes());
-        let response = self.state.apply(&command);
-        assert_eq!(response, Response::Done(vec![Ok(())]));
-        self.state.apply(&owners);
-        true
-    }
-
+    /// Returns whether the change was admitted.
     fn group(&mut self, name: &str, action: GroupAction) -> bool {
         let change = GroupChange {
             group: name.to_owned(),
             by: self.authority(),
             action,
         };
-        let growth = Growth::of_group(&self.state, &change);
-        let command = OffsetsCommand::ChangeGroups(vec![change]);
-        self.propose(Subject::Group(name), growth, command)
+        let mut admission = Admission::new(&self.state, &mut self.reported, self.memory_bytes);
+        if admission.admit_group_change(&change).is_err() {
+            return false;
+        }
+        let owners = OffsetsCommand::ChangeGroups(admission.into_owner_changes());
+        let response = self
+            .state
+            .apply(&OffsetsCommand::ChangeGroups(vec![change]));
+        assert_eq!(response, Response::Done(vec![Ok(())]));
+        self.state.apply(&owners);
+        true
     }
 
     fn transaction(&mut self, id: &str, action: TransactionAction) -> bool {

@@ -3,7 +3,6 @@
 use super::admission::Verdict;
 use super::{Backend, Handlers};
 use crate::command::{OffsetsCommand, PLAIN_COMMAND_BYTES_MAX};
-use crate::offsets::growth::Growth;
 use control_api::calls::{
     ChangeGroups, ClaimCoordinators, FindGroups, Handler, ListGroups, LoadGroupPage, LoadGroups,
     Outcome, SummarizeGroups,
@@ -15,7 +14,7 @@ use control_api::groups::{
 };
 use control_api::level::Level;
 use control_api::message::ControlError;
-use control_api::owners::{OwnerReport, Subject};
+use control_api::owners::OwnerReport;
 
 impl<B: Backend> Handler<ClaimCoordinators> for Handlers<B> {
     async fn handle(&self, call: ClaimCoordinators) -> Outcome<ClaimCoordinators> {
@@ -34,10 +33,7 @@ impl<B: Backend> Handler<ChangeGroups> for Handlers<B> {
                 let exists = state.has(report.subject);
                 return Verdict::Answer(exists.then_some(()).ok_or(ControlError::UnknownGroup));
             }
-            let growth = Growth::of_group(state, change);
-            admission
-                .admit(Subject::Group(&change.group), growth)
-                .into()
+            admission.admit_group_change(change).into()
         })?;
         let mut changes = admitted.changes;
         let offsets: usize = changes.iter().map(offset_count).sum();

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use control_api::codec;
 // Not tokio's, which has a task that has done much already wait for its next turn: some of ours wait on a thread.
 use futures::channel::oneshot;
+use futures::{Stream, TryStreamExt, stream};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use prometheus::{Histogram, HistogramTimer};
@@ -179,6 +180,30 @@ impl RaftLogReader<TypeConfig> for LogStore {
         let (start, end) = bounds(&range);
         let log = self.log();
         log.read(start, end).map(|read| read.map(entry)).collect()
+    }
+
+    /// For applying. A controller that catches up must not hold its whole backlog in memory.
+    async fn entries_stream<R>(
+        &mut self,
+        range: R,
+    ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
+    where
+        R: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        let (start, end) = bounds(&range);
+        let batches =
+            stream::try_unfold((self.clone(), start), move |(mut log, next)| async move {
+                if next >= end {
+                    return io::Result::Ok(None);
+                }
+                let entries = log.limited_get_log_entries(next, end).await?;
+                let Some(next) = entries.last().map(|last| last.log_id.index + 1) else {
+                    return Ok(None);
+                };
+                let batch = stream::iter(entries.into_iter().map(io::Result::Ok));
+                Ok(Some((batch, (log, next))))
+            });
+        Box::pin(batches.try_flatten())
     }
 
     /// For followers: as many entries as go into one frame, at least one.

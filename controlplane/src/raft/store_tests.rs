@@ -90,6 +90,23 @@ async fn log_vote_and_purge_survive_a_restart() {
 }
 
 #[tokio::test]
+async fn entries_to_apply_are_read_in_batches() {
+    use futures::TryStreamExt;
+
+    let directory = TestDirectory::new();
+    let mut log = LogStore::open(directory.path()).unwrap();
+    append(&mut log, 0..400).await;
+    let mut reader = log.clone();
+    let mut stream = std::pin::pin!(reader.entries_stream(5..400).await);
+    assert_eq!(stream.try_next().await.unwrap().unwrap().log_id, id(5));
+    // The stream has not read these yet.
+    log.truncate_after(Some(id(299))).await.unwrap();
+    let rest = stream.map_ok(|entry| entry.log_id.index);
+    let rest: Vec<u64> = rest.try_collect().await.unwrap();
+    assert_eq!(rest, Vec::from_iter(6..300));
+}
+
+#[tokio::test]
 async fn truncating_past_the_end_changes_nothing() {
     let directory = TestDirectory::new();
     let mut log = LogStore::open(directory.path()).unwrap();

@@ -62,7 +62,7 @@ impl Changes {
         let bytes = change.group.len() + bytes_of(&change.action);
         let mut waiting = self.waiting.borrow_mut();
         match change.action {
-            // A deletion fences earlier changes that would create any group of its coordinator shard.
+            // A deletion fences earlier changes that create any group of its coordinator shard.
             GroupAction::Delete => waiting.push_last(group, bytes, (change, then)),
             _ => waiting.push(group, bytes, (change, then)),
         }
