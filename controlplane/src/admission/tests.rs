@@ -261,6 +261,8 @@ fn a_principal_that_floods_all_kinds_of_state_leaves_room_for_other_principals()
             flood(&mut leader, &name);
         }
     }
+    assert!(leader.state.usage().lasting_bytes() < BUDGET_BYTES);
+    assert!(leader.state.usage().transient_bytes() < BUDGET_BYTES / 2);
     leader.check_billing();
     leader.report(Subject::Group("newcomer"), "User:newcomer");
     assert!(leader.group("newcomer", generation(500)));
@@ -293,7 +295,8 @@ fn large_groups_without_a_login_leave_room_for_a_new_one_below_the_level_of_owne
         let mut sizes = [4_096, 1_024, 64, 4].into_iter();
         sizes.find(|metadata_bytes| leader.group(name, commit(16, *metadata_bytes)));
     }
-    assert!(leader.state.usage().bytes() > BUDGET_BYTES * 3 / 4);
+    let used = leader.state.usage().bytes();
+    assert!((BUDGET_BYTES * 3 / 4..BUDGET_BYTES).contains(&used));
     leader.check_billing();
     assert!(leader.group("newcomer", commit(1, 0)));
     assert_eq!(leader.state.principal_of(Subject::Group("billing")), None);
