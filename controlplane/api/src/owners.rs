@@ -8,8 +8,7 @@ use crate::ids::TopicId;
 
 const REPORT_EPOCH: i32 = i32::MIN;
 
-/// Longer principals are cut to this length.
-const PRINCIPAL_BYTES_MAX: usize = 256;
+const NAME_BYTES_MAX: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]
@@ -39,7 +38,7 @@ impl<'a> Subject<'a> {
 
 impl<'a> OwnerReport<'a> {
     pub fn new(subject: Subject<'a>, principal: &'a str) -> Self {
-        let principal = &principal[..principal.floor_char_boundary(PRINCIPAL_BYTES_MAX)];
+        let principal = shortened(principal);
         OwnerReport { subject, principal }
     }
 
@@ -73,5 +72,22 @@ impl<'a> OwnerReport<'a> {
                 retention_ms: 0,
             }]),
         }
+    }
+}
+
+/// An owner's name, cut to a length that suits a report, a message or a label.
+pub fn shortened(name: &str) -> &str {
+    let mut prefixes = (0..=name.len().min(NAME_BYTES_MAX)).rev();
+    prefixes.find_map(|end| name.get(..end)).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_name_is_cut_between_characters() {
+        assert_eq!(shortened("User:alice"), "User:alice");
+        assert_eq!(shortened(&"€".repeat(100)), "€".repeat(85));
     }
 }

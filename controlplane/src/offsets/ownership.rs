@@ -5,7 +5,7 @@ use super::committed::Committed;
 use super::staged::name_bytes;
 use super::usage::{IDLE_ID_BYTES, Usage};
 use super::{ConsumerGroup, OffsetsState};
-use control_api::owners::{OwnerReport, Subject};
+use control_api::owners::{OwnerReport, Subject, shortened};
 use control_api::transactions::record::TransactionRecord;
 use std::ops::Bound::Included;
 
@@ -36,7 +36,7 @@ impl<'a> Owner<'a> {
 
     /// Of a length that suits a message or a label.
     pub(crate) fn short_name(self) -> &'a str {
-        &self.name()[..self.name().floor_char_boundary(256)]
+        shortened(self.name())
     }
 }
 

@@ -17,11 +17,12 @@ use control_api::in_place::UnreadBytes;
 use control_api::level::Level;
 use crc32c::Crc32cWriter;
 use rkyv::rancor;
+use rkyv::ser::Positional;
 use rkyv::ser::writer::IoWriter;
 use rkyv::with::AsVec;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::fs::{self, File};
-use std::io::{self, BufWriter, Cursor, Read, Seek, Write};
+use std::io::{self, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -115,38 +116,41 @@ impl SnapshotStore {
     }
 }
 
-/// Makes no copy of the state.
+/// Makes no copy of the state: it encodes the body once for the header, and again for the file.
 fn write_snapshot(
-    mut file: impl Write + Seek,
+    mut file: impl Write,
     level: Level,
     meta: &SnapshotMeta,
     state: &[u8],
 ) -> io::Result<()> {
-    file.write_all(&[0; HEADER_BYTES])?;
-    let mut body = Crc32cWriter::new(&mut file);
+    let meta = meta.into();
+    let content = Content { meta, state };
+    let mut checksum = Crc32cWriter::new(io::sink());
+    let length = write_body(&mut checksum, level, &content)?;
+    file.write_all(MAGIC)?;
+    file.write_all(&checksum.crc32c().to_le_bytes())?;
+    file.write_all(&(length as u64).to_le_bytes())?;
+    write_body(&mut file, level, &content)?;
+    file.flush()
+}
+
+/// Returns the number of bytes.
+fn write_body(out: &mut dyn Write, level: Level, content: &Content<'_>) -> io::Result<usize> {
     let tag = Tag {
         kind: KIND.kind,
         version: KIND.newest,
     };
-    body.write_all(&codec::write_tag(tag, level, Vec::new()))?;
-    let meta = meta.into();
-    let content = Content { meta, state };
-    rkyv::api::high::to_bytes_in::<_, rancor::BoxedError>(&content, IoWriter::new(&mut body))
-        .map_err(io::Error::other)?;
-    let checksum = body.crc32c();
-    let length = file.stream_position()? - HEADER_BYTES as u64;
-    file.rewind()?;
-    file.write_all(MAGIC)?;
-    file.write_all(&checksum.to_le_bytes())?;
-    file.write_all(&length.to_le_bytes())?;
-    file.flush()
+    let tag = codec::write_tag(tag, level, Vec::new());
+    out.write_all(&tag)?;
+    let written =
+        rkyv::api::high::to_bytes_in::<_, rancor::BoxedError>(content, IoWriter::new(out));
+    Ok(tag.len() + written.map_err(io::Error::other)?.pos())
 }
 
 /// A whole snapshot file, as [`read_snapshot`] reads it.
 pub fn encode_snapshot(level: Level, meta: &SnapshotMeta, state: &[u8]) -> Vec<u8> {
     let mut file = Vec::new();
-    write_snapshot(Cursor::new(&mut file), level, meta, state)
-        .expect("writing to a Vec cannot fail");
+    write_snapshot(&mut file, level, meta, state).expect("writing to a Vec cannot fail");
     file
 }
 
