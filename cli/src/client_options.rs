@@ -48,6 +48,13 @@ impl BrokerOptions {
 }
 
 impl ClientOptions {
+    pub(crate) fn format(&self) -> Format {
+        match self.json {
+            true => Format::Json,
+            false => Format::Text,
+        }
+    }
+
     /// Connects and runs a command.
     pub(crate) fn run(
         self,
@@ -55,10 +62,7 @@ impl ClientOptions {
         access: Access,
         command: impl AsyncFnOnce(&mut Client, &Identity, Format) -> Result<()>,
     ) -> Result<()> {
-        let format = match self.json {
-            true => Format::Json,
-            false => Format::Text,
-        };
+        let format = self.format();
         let brokers = self.brokers.load()?;
         kafka_client::block_on(async {
             let Connected {

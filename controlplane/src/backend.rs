@@ -1,6 +1,6 @@
 //! Runs the handlers on this controller's Raft groups.
 
-use crate::command::{ExtraMetaCommand, MetaCommand, OffsetsCommand};
+use crate::command::{ExtraMetaCommand, ExtraOffsetsCommand, MetaCommand, OffsetsCommand};
 use crate::handlers::{Backend, HandlerState, RaftGroup};
 use crate::member::node_of;
 use crate::meta::MetaState;
@@ -63,6 +63,13 @@ impl Backend for Arc<Node> {
     }
 
     async fn propose_offsets(&self, command: &OffsetsCommand) -> Result<Response, ControlError> {
+        self.offsets.propose(command).await
+    }
+
+    async fn propose_extra_offsets(
+        &self,
+        command: &ExtraOffsetsCommand,
+    ) -> Result<Response, ControlError> {
         self.offsets.propose(command).await
     }
 

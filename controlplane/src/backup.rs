@@ -5,6 +5,7 @@ use crate::member::disk_text;
 use crate::meta::MetaState;
 use crate::offsets::OffsetsState;
 use crate::raft::offline::StoppedGroup;
+use crate::raft::reserve;
 use anyhow::{Context, ensure};
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -75,7 +76,7 @@ fn copy_contents(from: &Path, to: &Path) -> io::Result<u64> {
     for entry in fs::read_dir(from)? {
         let name = entry?.file_name();
         let (source, target) = (from.join(&name), to.join(&name));
-        if name == "lost+found" {
+        if name == "lost+found" || name == reserve::FILE_NAME {
             continue;
         }
         if source.is_dir() {

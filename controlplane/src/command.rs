@@ -3,6 +3,10 @@
 //! A leader change leaves some proposals of unknown fate, so every command may be proposed again: the second time changes
 //! nothing more. A new command comes with a higher feature level and is proposed only once the cluster is at that level.
 
+mod pruning;
+
+pub(crate) use self::pruning::IdRank;
+pub use self::pruning::{ExtraOffsetsCommand, IdPruning};
 use control_api::balancing::AutomaticMove;
 use control_api::codec::{self, Format};
 use control_api::formats;
@@ -27,6 +31,7 @@ use control_api::security::scram::UserChange;
 use control_api::share::ShareChange;
 use control_api::storage_health::StorageChange;
 use control_api::tiering::{ClaimRenewal, TierChange, TopicRestore};
+use control_api::transactions::packing;
 use control_api::transactions::record::TransactionChange;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -276,6 +281,12 @@ impl Command for ExtraMetaCommand {
     }
 }
 
+impl Command for ExtraOffsetsCommand {
+    fn level(&self) -> Level {
+        Level::PACKED_IDS
+    }
+}
+
 #[derive(Clone, Debug, PartialEq)]
 pub enum OffsetsCommand {
     Commit {
@@ -348,7 +359,10 @@ impl Command for OffsetsCommand {
             OffsetsCommand::ChangeShares(_) => Level::SHARE_GROUPS,
             OffsetsCommand::ImportOffsets(_) => Level::MIRRORS,
             OffsetsCommand::ChangeTransactions(changes) => {
-                let levels = changes.iter().map(|change| change.action.level());
+                let levels = changes.iter().map(|change| match packing::packs(change) {
+                    true => Level::PACKED_IDS,
+                    false => change.action.level(),
+                });
                 levels.fold(Level::TRANSACTIONS, Level::max)
             }
         }

@@ -3,6 +3,7 @@
 //! ```text
 //! DIR/lock             held while the process lives
 //! DIR/identity         the node, its disk and its cluster, written once
+//! DIR/reserve          space for a full disk, without content
 //! DIR/restoring        present while `restore` changes the meta group
 //! DIR/meta/log         Raft log and vote        DIR/offsets/log
 //! DIR/meta/snapshot    the latest snapshot      DIR/offsets/snapshot

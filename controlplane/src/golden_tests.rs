@@ -28,6 +28,7 @@ use values::{
 
 mod balancing;
 mod mirror;
+mod packed_ids;
 mod partial_failures;
 mod quorum;
 mod recovery;
@@ -169,6 +170,9 @@ fn every_version_of_everything_is_still_read() {
         ],
     ];
     check("offsets-command", commands.concat(), &mut known);
+    check("offsets-command", packed_ids::prunings(), &mut known);
+    check("inspection", packed_ids::inspections(), &mut known);
+    check("inspected", packed_ids::inspected(), &mut known);
     check("state", vec![replica_health::state()], &mut known);
     check("state", vec![offsets_image()], &mut known);
     check::<WireVote>("peer", samples::votes(), &mut known);
@@ -203,6 +207,7 @@ fn every_version_of_everything_is_still_read() {
     known.insert(replica_health::DISK_FULL.to_owned());
     known.extend([GROUP_PARTS, SECURITY_SECTIONS, STAGE, TRANSACTION_SECTIONS].map(str::to_owned));
     known.extend([OWNER_REPORTS, OWNER_SECTIONS].map(str::to_owned));
+    known.extend([packed_ids::PACKING, packed_ids::STATE].map(str::to_owned));
     known.extend(quorum_changes().into_iter().map(|(file, _)| file));
     // Those of a partition's log, its remote tier and the journal are the data plane's.
     let is_ours = |name: &str| {
@@ -383,6 +388,19 @@ fn staged_offsets_and_the_transaction_sections_are_still_read() {
     }
     check_file(STAGE, transactions::stage());
     check_file(TRANSACTION_SECTIONS, transactions::state().to_image());
+}
+
+#[test]
+fn packed_ids_are_still_read_and_need_their_level() {
+    let command = packed_ids::packing_command();
+    let below = proposed(&command, Level::SHARE_GROUPS);
+    assert_eq!(below, Err(ControlError::UnsupportedVersion));
+    let bytes = codec::encode_at(Level::PACKED_IDS, &command);
+    assert_eq!(golden(packed_ids::PACKING, || bytes.clone()), bytes);
+    let state = packed_ids::state();
+    let stored = golden(packed_ids::STATE, || state.to_bytes());
+    assert_eq!(stored, state.to_bytes());
+    assert_eq!(Machine::from_bytes(&stored), Ok(state));
 }
 
 const OWNER_REPORTS: &str = "offsets-command-ChangeGroups-Owners.1";

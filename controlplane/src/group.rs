@@ -12,6 +12,7 @@ use crate::raft::log::LogStore;
 use crate::raft::machine::{Applier, Machine, Shared};
 use crate::raft::memory::Memory;
 use crate::raft::network::Network;
+use crate::raft::reserve::Reserve;
 use crate::raft::snapshot::SnapshotStore;
 use crate::raft::wire::{WireIntroduction, WireLogId};
 use crate::raft::{Proposal, Raft, TypeConfig, group_name};
@@ -97,6 +98,7 @@ impl<M: Machine> GroupFiles<M> {
         id: u8,
         (config, identity): (&NodeConfig, &Arc<Identity>),
         data: &DataDirectory,
+        reserve: &Arc<Reserve>,
     ) -> anyhow::Result<Self> {
         let directory = &data.group(group_name(id));
         let name = group_name(id);
@@ -104,7 +106,7 @@ impl<M: Machine> GroupFiles<M> {
         let times = Times::new(name)?;
         let log = LogStore::open_within(&directory.join("log"), config.memory_bytes)
             .with_context(damaged)?;
-        let log = log.timed(times.flush.clone());
+        let log = log.timed(times.flush.clone()).with_reserve(reserve);
         anyhow::ensure!(
             log.is_of(&disk_text(data.disk)),
             "data directory {} is corrupt: the {} log is missing or belongs to a different data directory; {}",
@@ -113,6 +115,7 @@ impl<M: Machine> GroupFiles<M> {
             crate::data::REMEDY
         );
         let snapshots = SnapshotStore::open(directory).with_context(damaged)?;
+        let snapshots = snapshots.with_reserve(reserve);
         let applier = Applier::open(snapshots, identity.level.clone()).with_context(damaged)?;
         Ok(GroupFiles {
             id,

@@ -59,6 +59,7 @@ fn render(renderer: &Renderer, source: OffsetSource) -> prometheus::Result<Strin
     let live = node.sessions().live_count(now);
     let groups = (&node.meta, &node.offsets);
     let mut page = node.metrics.render(groups, live, now)?;
+    crate::metrics::disk::render(&mut page, node.reserve.state())?;
     if node.offsets.require_leader().is_ok() {
         let image = node.meta.shared.read(|state| state.image().clone());
         let ends = node.log_ends.known(&image);

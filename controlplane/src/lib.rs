@@ -23,6 +23,7 @@ pub mod handlers;
 pub mod history;
 mod http;
 mod identity;
+mod inspection;
 mod lags;
 mod legacy;
 mod levels;

@@ -9,6 +9,7 @@ use crate::limits::{IMAGES_IN_FLIGHT_MAX, SCANS_MAX};
 use crate::meta::MetaState;
 use crate::metrics::Metrics;
 use crate::offsets::OffsetsState;
+use crate::raft::reserve::Reserve;
 use crate::relay::Relay;
 use crate::sessions::Sessions;
 use control_api::client::ControlClient;
@@ -28,6 +29,7 @@ pub struct Node {
     /// Calls the leaders of the groups, wherever they are.
     pub client: ControlClient,
     pub(crate) relay: Relay,
+    pub(crate) reserve: Arc<Reserve>,
     pub identity: Arc<Identity>,
     /// A place for each image that is on its way to somebody.
     pub images: Semaphore,
@@ -43,6 +45,7 @@ impl Node {
         config: NodeConfig,
         identity: Arc<Identity>,
         (meta, offsets): (Group<MetaState>, Group<OffsetsState>),
+        reserve: Arc<Reserve>,
     ) -> anyhow::Result<Self> {
         let client = || {
             let controllers = config.controllers().cloned().collect();
@@ -63,6 +66,7 @@ impl Node {
             offsets,
             client: client(),
             relay: Relay::new(client),
+            reserve,
             identity,
             images: Semaphore::new(IMAGES_IN_FLIGHT_MAX),
             scans: Semaphore::new(SCANS_MAX),

@@ -6,6 +6,7 @@ mod brokers;
 mod configs;
 mod cordon;
 mod decommission;
+mod disks;
 mod dump;
 mod failures;
 mod features;
@@ -105,15 +106,18 @@ pub async fn ask(
     };
     Ok(match question {
         Question::Status => {
-            let (mut findings, storage, summary, transactions, balancer, reported, mirrors) = tokio::join!(
+            let (mut findings, storage, summary, transactions, balancer, reported, mirrors, disks) = tokio::join!(
                 partition_health::find(client, &newest.image),
                 storage_health::find(client, &newest.image),
                 security::summary(client, &answers, newest),
                 transactions::summary(client, &answers),
                 balancer::summary(client, &newest.image),
                 failures::warnings(client, &newest.image),
-                mirror_status::find(client, &newest.image)
+                mirror_status::find(client, &newest.image),
+                disks::find(client, &answers)
             );
+            findings.problems.extend(disks.problems);
+            findings.warnings.extend(disks.warnings);
             for line in reported {
                 match line.starts_with("silent:") {
                     true => findings.problems.push(line),

@@ -6,6 +6,7 @@ use crate::group::{Group, GroupFiles};
 use crate::identity::Identity;
 use crate::member::{disk_text, member};
 use crate::node::Node;
+use crate::raft::reserve::Reserve;
 use crate::{descriptors, http, levels, quorum, raft_timers, server, supervise};
 use anyhow::Context;
 use control_api::frame::{META_GROUP, OFFSETS_GROUP};
@@ -68,13 +69,16 @@ impl RunningNode {
         let own = member(config.id, data.disk);
         let identity = Arc::new(Identity::new(config.credentials.clone(), own));
         let open = (&config, &identity);
+        let reserve = Arc::new(Reserve::new(&config.data));
+        // Opening the logs reports a disk that has no room at all.
+        let _ = reserve.make_room_for_file();
         // All of them before any is used: where one is damaged, that is all there is to say.
-        let meta = GroupFiles::open(META_GROUP, open, &data)?;
-        let offsets = GroupFiles::open(OFFSETS_GROUP, open, &data)?;
+        let meta = GroupFiles::open(META_GROUP, open, &data, &reserve)?;
+        let offsets = GroupFiles::open(OFFSETS_GROUP, open, &data, &reserve)?;
         let meta = Group::start(meta, open).await?;
         let offsets = Group::start(offsets, open).await?;
         info!(id = config.id, build = BUILD, disk = disk_text(data.disk), listen = config.listen, peers = %config.peers, "controller started");
-        let node = Arc::new(Node::new(config, identity, (meta, offsets))?);
+        let node = Arc::new(Node::new(config, identity, (meta, offsets), reserve)?);
         let mut tasks = JoinSet::new();
         tasks.spawn(server::serve(node.clone(), listener, shares.connections));
         tasks.spawn(http::serve(
@@ -94,6 +98,8 @@ impl RunningNode {
         tasks.spawn(supervise::balance_replicas(node.clone()));
         tasks.spawn(supervise::forget_deleted_topics(node.clone()));
         tasks.spawn(supervise::expire_offsets(node.clone()));
+        tasks.spawn(supervise::prune_ids(node.clone()));
+        tasks.spawn(supervise::keep_reserve(node.clone()));
         tasks.spawn(levels::follow(node.clone()));
         tasks.spawn(supervise::take_snapshots(node.clone()));
         tasks.spawn(supervise::report_leaders(node.clone()));
@@ -116,6 +122,7 @@ impl RunningNode {
     }
 
     async fn close(mut self) {
+        self.node.reserve.stop();
         supervise::hand_over(&self.node.meta).await;
         supervise::hand_over(&self.node.offsets).await;
         self.tasks.shutdown().await;

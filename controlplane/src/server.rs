@@ -14,10 +14,11 @@ use crate::limits::{
 };
 use crate::node::Node;
 use crate::raft::network::ProvenConnection;
-use crate::{peer, watch};
+use crate::{inspection, peer, watch};
 use control_api::frame::{
-    self, ControlFrameReader, FRAME_BYTES_MAX, FrameError, FrameMemory, KIND_RELAYED_REQUEST,
-    KIND_REQUEST, KIND_RESPONSE, META_GROUP, OFFSETS_GROUP, REQUEST_BYTES_MAX,
+    self, ControlFrameReader, FRAME_BYTES_MAX, FrameError, FrameMemory, KIND_INSPECTION,
+    KIND_RELAYED_REQUEST, KIND_REQUEST, KIND_RESPONSE, META_GROUP, OFFSETS_GROUP,
+    REQUEST_BYTES_MAX,
 };
 use control_api::handshake::{Client, HandshakeError, Role};
 use control_api::level::Level;
@@ -190,6 +191,13 @@ async fn requests(
             Ok(Err(FrameError::Closed)) | Err(_) => return Ok(()),
             Ok(frame) => frame?,
         };
+        if frame.kind == KIND_INSPECTION {
+            let answer = inspection::answer(node, frame.body(KIND_INSPECTION)?).await;
+            let answer = answer.map_err(io::Error::other)?;
+            let bytes = frame::encode(Level::INSPECTIONS, KIND_RESPONSE, frame.group, &answer);
+            link.write(&bytes).await?;
+            continue;
+        }
         let is_relayed = frame.kind == KIND_RELAYED_REQUEST;
         match frame.body(if is_relayed { frame.kind } else { KIND_REQUEST })? {
             Request::WatchMetadata { from } => {

@@ -12,6 +12,7 @@ use crate::meta::led_by_another;
 use crate::node::Node;
 use crate::offsets::OffsetsState;
 use crate::quorum::change;
+use crate::raft::log::FILE_BYTES as LOG_FILE_BYTES;
 use crate::raft::machine::Machine;
 use crate::raft::{LogId, Raft, group_name};
 use control_api::calls::MetadataIndex;
@@ -29,6 +30,9 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const BALANCE_PAUSE_MIN: Duration = Duration::from_millis(250);
 const BALANCE_PAUSE_MAX: Duration = Duration::from_secs(10);
 const SNAPSHOT_LOOK: Duration = Duration::from_millis(200);
+const PRUNING_LOOK: Duration = Duration::from_millis(500);
+const RESERVE_LOOK: Duration = Duration::from_secs(1);
+const RESERVED_LOG_BYTES_MAX: u64 = 256 << 20;
 const CLEAR_UP_LOOK: Duration = Duration::from_secs(2);
 /// Offsets go at most so much later than they expire: a tenth of what they are kept for, but not more often looked for than is cheap.
 const EXPIRY_LOOKS_PER_RETENTION: u32 = 10;
@@ -266,6 +270,50 @@ pub(crate) async fn expire_offsets(node: Arc<Node>) {
     }
 }
 
+/// While this node leads `offsets`: removes packed transactional ids that have expired or do not fit.
+pub(crate) async fn prune_ids(node: Arc<Node>) {
+    let handlers = Handlers(Arc::clone(&node));
+    let mut last_scan = node.now();
+    loop {
+        sleep(PRUNING_LOOK).await;
+        let usage = node.offsets.shared.read(|state| state.packed_ids().usage());
+        if usage.packed_ids == 0 || node.offsets.led_term().is_none() {
+            continue;
+        }
+        let expiration_ms = handlers.id_expiration_ms();
+        let interval = expiry_interval(Duration::from_millis(expiration_ms.unsigned_abs()));
+        if handlers.has_too_many_ids() || node.now() >= last_scan + interval {
+            let now_ms = i64::try_from(wall_clock_ms()).unwrap_or(i64::MAX);
+            // What fails now is found again by the next scan.
+            let _ = handlers.prune_ids(now_ms - expiration_ms).await;
+            last_scan = node.now();
+        }
+    }
+}
+
+/// Keeps enough disk space for both logs to grow until their next snapshot, and for those snapshots.
+pub(crate) async fn keep_reserve(node: Arc<Node>) {
+    let mut has_failed = false;
+    loop {
+        let wanted = |snapshot_bytes: u64| {
+            let due_bytes = node.config.snapshot_log_bytes.min(RESERVED_LOG_BYTES_MAX);
+            // Rounded, so that the file does not change with every snapshot.
+            let snapshot_bytes = snapshot_bytes.next_multiple_of(1 << 20);
+            LOG_FILE_BYTES as u64 + due_bytes.max(snapshot_bytes) + snapshot_bytes
+        };
+        let wanted_bytes = wanted(node.meta.shared.snapshot_bytes())
+            + wanted(node.offsets.shared.snapshot_bytes());
+        let reserve = Arc::clone(&node.reserve);
+        let restored = tokio::task::spawn_blocking(move || reserve.restore(wanted_bytes)).await;
+        let restored = restored.unwrap_or_else(|error| Err(error.into()));
+        if let (Err(error), false) = (&restored, has_failed) {
+            warn!(%error, "cannot keep the disk reserve");
+        }
+        has_failed = restored.is_err();
+        sleep(RESERVE_LOOK).await;
+    }
+}
+
 /// The commands that remove what has expired, each with the number of its offsets.
 fn expiry_commands(
     state: &OffsetsState,
@@ -290,7 +338,7 @@ fn expiry_commands(
 pub(crate) async fn take_snapshots(node: Arc<Node>) {
     let (memory_bytes, mut was_over, mut had_room) = (node.config.memory_bytes, false, true);
     loop {
-        sleep(SNAPSHOT_LOOK).await;
+        let _ = timeout(SNAPSHOT_LOOK, node.reserve.released.notified()).await;
         let (needed_bytes, has_room) = (node.offsets.shared).read(|state| {
             (
                 admission::memory_bytes(state),

@@ -225,6 +225,13 @@ groups:
         annotations:
           summary: "More than 80% of a limit on groups, offsets or transactions is used."
           runbook: docs/troubleshooting.md#millraceoffsetstorenearlyfull
+      - alert: MillraceControllerDiskFull
+        expr: max by (cluster, instance) (millrace_controller_disk_full) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of controller {{ $labels.instance }} is full."
+          runbook: docs/troubleshooting.md#millracecontrollerdiskfull
       - alert: MillraceStateOwnerAtLimit
         expr: max by (cluster, kind, owner) (millrace_controller_state_owner_at_limit) == 1
         for: 5m

@@ -336,6 +336,17 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceOffsetStoreNearlyFull",cluster="bad"}', value: 1}]
+  - name: MillraceControllerDiskFull
+    interval: 1m
+    input_series:
+      - {series: 'millrace_controller_disk_full{cluster="bad",instance="1"}', values: 1x30}
+      - {series: 'millrace_controller_disk_full{cluster="good",instance="2"}', values: 0x30}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: MillraceControllerDiskFull, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceControllerDiskFull",cluster="bad"}', value: 1}]
   - name: MillraceStateOwnerAtLimit
     interval: 1m
     input_series:

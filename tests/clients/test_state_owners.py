@@ -1,5 +1,9 @@
 """One principal fills the controllers' budget, and the others continue."""
 
+import json
+import secrets
+import subprocess
+
 import confluent_kafka
 import pytest
 
@@ -56,6 +60,28 @@ def run_transaction(cluster, user, topic):
     consumer.close()
 
 
+def owners(cluster):
+    flags = ["--controllers", ",".join(cluster.controller_addresses()), "--secret-file", cluster.data / "secret"]
+    done = subprocess.run([cluster.binary("millrace"), "clients", "--owners", "--json", *flags], capture_output=True, check=True)
+    return json.loads(done.stdout)
+
+
+def test_a_principal_with_too_many_idle_ids_loses_only_its_own(secured):
+    def init(client, name):
+        fields = {"transactional_id": name, "transaction_timeout_ms": 60_000, "producer_id": -1, "producer_epoch": -1}
+        responses = wait_until(lambda: [it for it in [client.call("InitProducerId", 4, **fields)] if not it["error_code"]], "an epoch")
+        return responses[0]["producer_epoch"]
+
+    secured.operate("configs", "set", "transactional.id.idle.max.bytes=1048576")
+    names = [secrets.token_hex(10_000) for _ in range(300)]
+    with secured.connect(user="billing") as billing, secured.connect(user="hog") as hog:
+        assert init(billing, "stopped") == 0
+        assert {init(hog, name) for name in names} == {0}
+        wait_until(lambda: {it["owner"]: it for it in owners(secured)}["User:hog"]["transactional_ids"] < 150, "evictions")
+        assert "state: principal User:hog has little or no room" in secured.execute("controller", "status").stdout
+        assert [init(billing, "stopped"), init(hog, names[-50]), init(hog, names[0])] == [1, 1, 0]
+
+
 def test_the_largest_principal_is_refused_and_named_while_others_continue(secured, topic):
     def page():
         return secured.http("controller", 1, "/metrics")
@@ -68,6 +94,8 @@ def test_the_largest_principal_is_refused_and_named_while_others_continue(secure
     run_transaction(secured, "newcomer", topic)
     assert "state: principal User:hog has little or no room" in secured.execute("controller", "status").stdout
     assert 'owner_at_limit{kind="principal",owner="User:billing"} 0\n' in page()
+    largest = owners(secured)[0]
+    assert (largest["owner"], largest["reached_limit"]) == ("User:hog", "memory for offsets")
 
     secured.restart("controller")
     wait_until(lambda: f"millrace_controller_state_owner_at_limit{{{HOG}}} 1\n" in page(), "the owner after a restart")

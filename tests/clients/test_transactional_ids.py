@@ -1,4 +1,6 @@
-"""Idle transactional ids expire, are evicted and are listed, and a coordinator's limits can be set."""
+"""Idle transactional ids expire, are packed and are listed, and a coordinator's limits can be set."""
+
+import re
 
 import pytest
 from cluster import running_cluster, wait_until
@@ -7,7 +9,11 @@ from test_moves import metric
 from test_transaction_partitions import Producer
 from wire import NONE, Connection
 
+INVALID_TXN_STATE = 48
+INVALID_PRODUCER_ID_MAPPING = 49
 INVALID_TRANSACTION_TIMEOUT = 50
+PRODUCER_FENCED = 90
+TRANSACTIONAL_ID_NOT_FOUND = 105
 IDS = "millrace_transaction_coordinator_ids"
 
 
@@ -35,19 +41,56 @@ def listed(producer, *states):
     return sorted(it["transactional_id"] for it in producer.call("ListTransactions", 0, state_filters=list(states))["transaction_states"])
 
 
-def test_a_stream_of_new_ids_evicts_its_oldest_and_spares_an_established_producer(cluster, producer, topic):
-    producer.add()
-    producer.end(commit=True)
-    names = [f"sink-{number:04}".ljust(6000, "x") for number in range(500)]
-    assert {init(producer, name) for name in names} == {NONE}
-    for budget in (2 << 20, 1 << 20):
-        kept = budget // (256 + 6000)
-        wait_until(lambda kept=kept: metric(cluster, 1, IDS) == kept + 1, "evictions", seconds=20)
-        assert listed(producer) == [*names[-kept:], topic]
-        set_default(cluster, "transactional.id.idle.max.bytes", str(1 << 20))
-    producer.add()
-    assert listed(producer, "Ongoing") == [topic]
-    producer.end(commit=True)
+def flood(cluster, producer):
+    """Commits once with each of many long ids, until the coordinator has only those in memory."""
+    for number in range(400):
+        other = Producer(cluster, producer.topic, f"job2-{number}".ljust(6000, "x"))
+        other.add()
+        other.end(commit=True)
+    wait_until(lambda: not any(name.startswith("job1") for name in listed(producer)), "the ids to be packed")
+
+
+def packed_bytes(cluster):
+    page = cluster.http("controller", 1, "/metrics") or ""
+    return sum(int(it) for it in re.findall(r'state_used{limit="idle transactional ids"} (\d+)', page))
+
+
+def test_packed_ids_behave_as_before_also_after_a_restart(cluster, producer, topic):
+    late, quiet, replaced, described = jobs = [Producer(cluster, topic, f"job1-{number}") for number in range(4)]
+    for job in jobs:
+        job.add()
+        job.end(commit=True)
+    flood(cluster, producer)
+    wait_until(lambda: metric(cluster, 1, IDS) <= 5 + (2 << 20) // 6256, "the coordinator to reach its budget")
+    for kind in ("controller", "broker"):
+        cluster.restart(kind)
+    connection = Producer(cluster, topic).connection
+    for job in jobs:
+        job.connection = connection
+
+    def end(job, commit):
+        return connection.exchange("EndTxn", 3, {**job.identity, "committed": commit})["error_code"]
+
+    assert [end(late, False), end(late, True)] == [INVALID_TXN_STATE, NONE]
+    quiet.add()
+    assert quiet.produce(0)[0] == NONE
+    assert end(quiet, True) == NONE
+    assert Producer(cluster, topic, "job1-2").identity == replaced.identity | {"producer_epoch": 1}
+    assert end(replaced, True) == PRODUCER_FENCED
+    known, unknown = connection.exchange("DescribeTransactions", 0, {"transactional_ids": ["job1-3", "job1-4"]})["transaction_states"]
+    assert (known["transaction_state"], known["producer_id"]) == ("CompleteCommit", described.identity["producer_id"])
+    assert unknown["error_code"] == TRANSACTIONAL_ID_NOT_FOUND
+
+
+def test_packed_ids_expire(cluster, producer, topic):
+    job = Producer(cluster, topic, "job1")
+    job.add()
+    job.end(commit=True)
+    flood(cluster, producer)
+    assert packed_bytes(cluster) > 0
+    set_default(cluster, "transactional.id.expiration.ms", "1")
+    wait_until(lambda: packed_bytes(cluster) == 0, "the packed ids to expire")
+    assert job.connection.exchange("EndTxn", 3, {**job.identity, "committed": True})["error_code"] == INVALID_PRODUCER_ID_MAPPING
 
 
 def test_a_lowered_expiration_removes_loaded_ids_but_no_open_transaction(cluster, producer, topic):

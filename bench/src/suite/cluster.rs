@@ -264,13 +264,23 @@ impl<'a> Cluster<'a> {
         words: &str,
     ) -> Result<Outcome> {
         self.settle();
+        self.begin_load(run, command, topic, words)?
+            .finish(self.lab.seconds)
+    }
+
+    pub(super) fn begin_load(
+        &self,
+        run: &str,
+        command: &str,
+        topic: Option<&str>,
+        words: &str,
+    ) -> Result<Running> {
         let mut program = Program::new(self.lab.own_program()?)
             .args(&format!("{command} --bootstrap {}", self.bootstrap));
         if let Some(topic) = topic {
             program = program.args(&format!("--topic {topic}"));
         }
-        let run = self.lab.begin(run, program.args(words), &self.pids())?;
-        run.finish(self.lab.seconds)
+        self.lab.begin(run, program.args(words), &self.pids())
     }
 
     pub(super) fn begin_produce(&self, run: &str, topic: &str, words: &str) -> Result<Running> {

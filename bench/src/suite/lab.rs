@@ -61,6 +61,7 @@ pub(super) struct Outcome {
 
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Latency {
+    pub(super) p50: f64,
     pub(super) p99: f64,
     pub(super) p999: f64,
 }

@@ -26,6 +26,7 @@ mod instructions;
 mod lab;
 mod lockstep;
 mod memory;
+mod neighbour;
 mod offsets;
 mod produce;
 mod regression;
@@ -102,7 +103,7 @@ struct Measurement {
     run: fn(&Lab) -> Result<Vec<Row>>,
 }
 
-const MEASUREMENTS: [Measurement; 18] = [
+const MEASUREMENTS: [Measurement; 19] = [
     Measurement {
         lines: &rows::SUSTAINED_KEPT,
         run: sustained::kept,
@@ -170,6 +171,10 @@ const MEASUREMENTS: [Measurement; 18] = [
     Measurement {
         lines: &[rows::OFFSETS, rows::OFFSETS_CPU, rows::OFFSETS_P99],
         run: offsets::measure,
+    },
+    Measurement {
+        lines: &[rows::BESIDE_LARGE, rows::BESIDE_SMALL],
+        run: neighbour::measure,
     },
     Measurement {
         lines: &[rows::SHARDS_NO_HOP, rows::SHARDS_HOP, rows::ALLOCATIONS],

@@ -102,6 +102,10 @@ pub(super) const IDLE_PARTITION: Spec = spec("idle-partition", "B", Target::AtMo
 pub(super) const OFFSETS: Spec = spec("offset-commits", "commits/s", Target::AtLeast(1.0));
 pub(super) const OFFSETS_CPU: Spec = spec("offset-commits-cpu", "us/commit", Target::Stated);
 pub(super) const OFFSETS_P99: Spec = spec("offset-commits-p99", "ms", Target::AtMost(1.0));
+pub(super) const BESIDE_LARGE: Spec =
+    spec("offset-commits-beside-large", "ms", Target::AtMost(3.0));
+pub(super) const BESIDE_SMALL: Spec =
+    spec("offset-commits-beside-small", "ms", Target::AtMost(3.0));
 pub(super) const OFFSETS_ZOOKEEPER: Spec =
     spec("offset-commits-zookeeper", "commits/s", Target::Stated);
 pub(super) const OFFSETS_ETCD: Spec = spec("offset-commits-etcd", "commits/s", Target::Stated);

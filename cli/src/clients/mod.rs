@@ -1,16 +1,22 @@
 //! `millrace clients`: who is connected to the brokers, and what each client has done.
 
+pub(crate) mod owners;
 pub(crate) mod survey;
 
 use self::survey::{Application, Connection, Survey};
 use crate::acl::selection::parse_principal;
 use crate::client_options::ClientOptions;
+use crate::controller::CredentialArgs;
 use crate::output::{Format, shorten};
 use crate::target::{Access, Sources};
 use anyhow::Result;
 use clap::Args;
+use control_api::client::ControlClient;
+use control_api::handshake::{Party, Role};
+use control_api::inspection::StateOwner;
 use controlplane::operator::Table;
 use kafka_client::error::Refusal;
+use process_support::parse::{self, Addresses};
 use process_support::printable::Printable;
 use serde_json::{Value, json};
 
@@ -30,6 +36,14 @@ pub(crate) struct Arguments {
     /// Only the connections with this client id
     #[arg(long)]
     client_id: Option<String>,
+    /// List the largest owners of groups, offsets and transactions instead. Needs --controllers
+    #[arg(long, conflicts_with_all = ["connections", "broker", "principal", "client_id"])]
+    owners: bool,
+    /// Addresses of the controllers, for --owners
+    #[arg(long, env = "MILLRACE_CONTROLLERS", value_name = "HOST:PORT,...", value_parser = parse::addresses)]
+    controllers: Vec<Addresses>,
+    #[command(flatten)]
+    credentials: CredentialArgs,
     #[command(flatten)]
     client: ClientOptions,
 }
@@ -41,8 +55,18 @@ pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {
         broker,
         principal,
         client_id,
+        owners: lists_owners,
+        controllers,
+        credentials,
         client,
     } = arguments;
+    if lists_owners {
+        return list_owners(
+            &Addresses::concat(&controllers),
+            &credentials,
+            client.format(),
+        );
+    }
     client.run(sources, Access::Read, async |client, _, format| {
         let mut brokers = client.metadata(Some(&[])).await?.brokers;
         if let Some(id) = broker {
@@ -60,6 +84,41 @@ pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {
         };
         format.outcomes(&table, &survey.failures)
     })
+}
+
+fn list_owners(controllers: &[String], credentials: &CredentialArgs, format: Format) -> Result<()> {
+    anyhow::ensure!(!controllers.is_empty(), "--owners needs --controllers");
+    let party = Party::client(credentials.load_for(controllers)?, String::new());
+    let client = ControlClient::new(controllers.to_vec(), party, Role::Operator);
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let owners = (runtime.enable_all().build()?).block_on(owners::largest(&client, controllers))?;
+    format.outcomes(&owner_table(&owners, format), &[])
+}
+
+fn owner_table(owners: &[StateOwner], format: Format) -> Table {
+    let mut table = Table::new(&[
+        "kind",
+        "owner",
+        "bytes",
+        "groups",
+        "offsets",
+        "share_partitions",
+        "transactional_ids",
+        "reached_limit",
+    ]);
+    for owner in owners {
+        table.row([
+            json!(owner.kind),
+            name_cell(Some(&owner.name), format),
+            json!(owner.bytes),
+            json!(owner.groups),
+            json!(owner.offsets),
+            json!(owner.share_partitions),
+            json!(owner.transactional_ids),
+            json!(owner.reached_limit),
+        ]);
+    }
+    table
 }
 
 fn connection_table(connections: &[Connection], format: Format) -> Table {

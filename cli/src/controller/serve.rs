@@ -104,7 +104,7 @@ pub(super) struct ServeArgs {
     )]
     #[arg(value_parser = parse::number(0..=u64::MAX))]
     log_entries_kept: u64,
-    /// Memory to size the Raft logs' caches for, in MiB or with a unit [default: the cgroup's limit, or the host's memory]
+    /// Memory that sizes the Raft logs' caches and the budgets for groups and transactions, in MiB or with a unit [default: the cgroup's limit, or the host's memory]
     #[arg(long, env = "MILLRACE_MEMORY", value_name = "SIZE")]
     #[arg(value_parser = parse::size(parse::MIB, 32..=MemoryLimit::MIB_MAX))]
     memory: Option<usize>,

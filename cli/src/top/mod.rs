@@ -60,16 +60,18 @@ pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {
         Ok(connecting.await?.cluster)
     })?;
     let (sender, updates) = sync_channel(2);
+    let view = View::new(has_controllers, interval);
     if let Some(credentials) = credentials {
         // The controllers of another cluster refuse this id, so the view never mixes two.
         let party = Party::client(credentials, cluster.id.unwrap_or_default());
-        let client = ControlClient::new(controllers, party, Role::Operator);
+        let client = ControlClient::new(controllers.clone(), party, Role::Operator);
         let sender = sender.clone();
-        thread::Builder::new()
-            .spawn(move || sample::watch_controllers(&client, interval, &sender))?;
+        let shows_owners = view.shows_owners();
+        thread::Builder::new().spawn(move || {
+            sample::watch_controllers(&client, &controllers, interval, &shows_owners, &sender);
+        })?;
     }
     let inputs = sender.clone();
-    let view = View::new(has_controllers, interval);
     let shows_clients = view.shows_clients();
     thread::Builder::new()
         .spawn(move || sample::watch_brokers(&brokers, interval, &shows_clients, &sender))?;
@@ -106,6 +108,7 @@ fn show(
             },
             Ok(Update::Brokers(sample)) => view.set_sample(sample),
             Ok(Update::Controllers(status)) => view.set_status(status),
+            Ok(Update::Owners(owners)) => view.set_owners(owners),
             Err(_) => {}
         }
     }

@@ -1,11 +1,13 @@
 //! Takes the samples that `top` shows: topics, groups and moves from the brokers, and shards from the controllers.
 
 use super::clients::{ClientSample, ClientSampler};
+use crate::clients::owners;
 use crate::target::Brokers;
 use anyhow::Result;
 use control_api::balancing::BalancerStatus;
 use control_api::calls::DescribeBalancer;
 use control_api::client::ControlClient;
+use control_api::inspection::StateOwner;
 use controlplane::operator::lag_of;
 use crossterm::event::Event;
 use kafka_client::Client;
@@ -26,6 +28,7 @@ const CONTROLLER_TIME_MAX: Duration = Duration::from_secs(3);
 pub(super) enum Update {
     Brokers(Result<Sample>),
     Controllers(Result<BalancerStatus>),
+    Owners(Result<Vec<StateOwner>>),
     Input(io::Result<Event>),
 }
 
@@ -93,7 +96,9 @@ pub(super) fn watch_brokers(
 /// Runs until the receiver is dropped.
 pub(super) fn watch_controllers(
     client: &ControlClient,
+    controllers: &[String],
     interval: Duration,
+    shows_owners: &AtomicBool,
     updates: &SyncSender<Update>,
 ) {
     let send = |status| updates.send(Update::Controllers(status)).is_ok();
@@ -109,6 +114,12 @@ pub(super) fn watch_controllers(
                     .await
                     .map_err(Into::into),
             ) {
+                // Only while they are shown, because a controller visits its whole state for them.
+                if shows_owners.load(Ordering::Relaxed) {
+                    let owners = owners::largest(client, controllers).await;
+                    // The next sample notices that the receiver is gone.
+                    let _ = updates.send(Update::Owners(owners));
+                }
                 tokio::time::sleep(interval).await;
             }
         }),

@@ -5,6 +5,7 @@ use super::sample::Sample;
 use crate::output::shorten;
 use anyhow::Result;
 use control_api::balancing::{BalancerStatus, MoveStatus};
+use control_api::inspection::StateOwner;
 use crossterm::event::KeyCode;
 use kafka_client::clock::now;
 use kafka_client::error::Refusal;
@@ -21,9 +22,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-const HELP: &str = "q quit   1-5 one table   0 all tables   6 clients   arrows scroll";
-/// It has no place in the grid.
+const HELP: &str = "q quit   1-5 one table   0 all tables   6 clients   7 owners   arrows scroll";
+/// These have no place in the grid.
 const CLIENTS_PANE: usize = 5;
+const OWNERS_PANE: usize = 6;
 /// A sample that is this much later than its interval is overdue.
 const SAMPLING_TIME_MAX: Duration = Duration::from_secs(3);
 const NAME_WIDTH_MIN: u16 = 16;
@@ -37,11 +39,13 @@ pub(super) struct View {
     interval: Duration,
     sample: Option<Sample>,
     status: Option<BalancerStatus>,
-    /// Why the latest sample of the brokers, and that of the controllers, failed.
-    errors: [Option<String>; 2],
+    owners: Vec<StateOwner>,
+    /// Why the latest sample of the brokers, of the controllers and of the owners failed.
+    errors: [Option<String>; 3],
     zoomed: Option<usize>,
     scrolled: usize,
     shows_clients: Arc<AtomicBool>,
+    shows_owners: Arc<AtomicBool>,
 }
 
 struct Pane {
@@ -57,16 +61,29 @@ impl View {
             interval,
             sample: None,
             status: None,
-            errors: [None, None],
+            owners: Vec::new(),
+            errors: [None, None, None],
             zoomed: None,
             scrolled: 0,
             shows_clients: Arc::default(),
+            shows_owners: Arc::default(),
         }
     }
 
     /// For the thread that takes the samples.
     pub(super) fn shows_clients(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.shows_clients)
+    }
+
+    pub(super) fn shows_owners(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.shows_owners)
+    }
+
+    pub(super) fn set_owners(&mut self, owners: Result<Vec<StateOwner>>) {
+        self.errors[2] = owners.as_ref().err().map(|it| outdated("controllers", it));
+        if let Ok(owners) = owners {
+            self.owners = owners;
+        }
     }
 
     /// After a failure the earlier sample stays on the screen, marked as outdated.
@@ -93,11 +110,14 @@ impl View {
 
     pub(super) fn press(&mut self, key: KeyCode) {
         match key {
-            KeyCode::Char(digit @ '0'..='6') => {
+            KeyCode::Char(digit @ '0'..='7') => {
                 self.zoomed = (digit as usize).checked_sub('1' as usize);
                 self.scrolled = 0;
                 let shows_clients = self.zoomed == Some(CLIENTS_PANE);
                 self.shows_clients.store(shows_clients, Ordering::Relaxed);
+                let shows_owners = self.zoomed == Some(OWNERS_PANE);
+                self.shows_owners.store(shows_owners, Ordering::Relaxed);
+                self.errors[2] = None;
             }
             KeyCode::Down => self.scrolled += 1,
             KeyCode::PageDown => self.scrolled += PAGE_ROWS,
@@ -136,12 +156,11 @@ impl View {
             groups(sample),
             self.moves(sample),
             clients(sample.clients.as_ref()),
+            self.owners(),
         ];
         let shown = panes.iter().enumerate();
-        let shown = shown.filter(|(index, _)| {
-            self.zoomed
-                .map_or(*index != CLIENTS_PANE, |it| it == *index)
-        });
+        let shown =
+            shown.filter(|(index, _)| self.zoomed.map_or(*index < CLIENTS_PANE, |it| it == *index));
         let longest = shown
             .clone()
             .map(|(_, it)| it.rows.len())
@@ -195,6 +214,30 @@ impl View {
                 false => "Shards need --controllers",
             },
             header: &["BROKER", "SHARD", "BUSY", "LOGS"],
+            rows: rows.collect(),
+        }
+    }
+
+    fn owners(&self) -> Pane {
+        let rows = self.owners.iter().map(|it| {
+            vec![
+                it.name.clone(),
+                it.kind.clone(),
+                bytes(it.bytes.cast_signed()),
+                it.groups.to_string(),
+                it.offsets.to_string(),
+                it.transactional_ids.to_string(),
+                known(it.reached_limit.as_ref()),
+            ]
+        });
+        Pane {
+            title: match self.has_controllers {
+                true => "Owners of state",
+                false => "Owners of state need --controllers",
+            },
+            header: &[
+                "OWNER", "KIND", "SIZE", "GROUPS", "OFFSETS", "TXN IDS", "AT LIMIT",
+            ],
             rows: rows.collect(),
         }
     }

@@ -10,9 +10,11 @@ mod reachability;
 use self::pool::{Finished, Pool};
 use self::reachability::Unreachable;
 use crate::calls::Call;
+use crate::codec::Format;
 use crate::frame::{self, ControlFrameReader, FrameError};
 use crate::handshake::{Party, Role};
 use crate::ids::Position;
+use crate::inspection::{Inspected, Inspection};
 use crate::level::{ClusterLevel, Level};
 use crate::message::{ControlError, Request, Response};
 use crate::metadata_stream::MetadataStream;
@@ -240,8 +242,30 @@ impl ControlClient {
     ) -> Result<C::Reply, ClientError> {
         let (request, decoder) = call.prepare();
         let bytes = self.encode(&request);
-        match timeout(deadline, self.attempt(address, &bytes)).await {
-            Ok(Ok(response)) => Ok(decoder.decode(response)?),
+        Ok(decoder.decode(self.ask_one(address, &bytes, deadline).await?)?)
+    }
+
+    /// A controller from before feature level 11 closes the connection.
+    #[doc(hidden)]
+    pub async fn inspect(
+        &self,
+        address: &str,
+        inspection: Inspection,
+        deadline: Duration,
+    ) -> Result<Inspected, ClientError> {
+        let kind = frame::KIND_INSPECTION;
+        let bytes = frame::encode(Level::INSPECTIONS, kind, frame::META_GROUP, &inspection);
+        self.ask_one(address, &bytes, deadline).await
+    }
+
+    async fn ask_one<R: Format + Send + 'static>(
+        &self,
+        address: &str,
+        request: &[u8],
+        deadline: Duration,
+    ) -> Result<R, ClientError> {
+        match timeout(deadline, self.attempt(address, request)).await {
+            Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => Err(ClientError::Unavailable(format!("{address}: {error}"))),
             Err(_) => Err(ClientError::Unavailable(format!(
                 "request to {address} timed out"
@@ -363,7 +387,11 @@ impl ControlClient {
         Ok(self.attempt(address, &relayed).await.unwrap_or(response))
     }
 
-    async fn attempt(&self, address: &str, request: &[u8]) -> Result<Response, FrameError> {
+    async fn attempt<R: Format + Send + 'static>(
+        &self,
+        address: &str,
+        request: &[u8],
+    ) -> Result<R, FrameError> {
         if let Some(connection) = self.pool.take(address) {
             // The controller may have been restarted since: then a new connection is worth trying.
             if let Ok(response) = self.exchange(address, connection, request).await {
@@ -375,15 +403,15 @@ impl ControlClient {
         self.exchange(address, connection, request).await
     }
 
-    async fn exchange(
+    async fn exchange<R: Format + Send + 'static>(
         &self,
         address: &str,
         mut connection: Connection,
         request: &[u8],
-    ) -> Result<Response, FrameError> {
+    ) -> Result<R, FrameError> {
         frame::send(connection.get_mut(), request).await?;
         let receiving = async move {
-            let value: Response = connection.next().await?.body(frame::KIND_RESPONSE)?;
+            let value: R = connection.next().await?.body(frame::KIND_RESPONSE)?;
             Ok(Finished { connection, value })
         };
         let finished = self.pool.finish(address, receiving).await?;

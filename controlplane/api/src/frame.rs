@@ -34,6 +34,8 @@ pub const KIND_RESPONSE: u8 = 2;
 pub const KIND_UPDATE: u8 = 3;
 /// A request that the receiver forwards to the Raft leader, which the sender cannot reach.
 pub const KIND_RELAYED_REQUEST: u8 = 4;
+/// The body is an [`crate::inspection::Inspection`], and that of its response an `Inspected`.
+pub const KIND_INSPECTION: u8 = 5;
 /// Kinds from here on are spoken among controllers only.
 pub const KIND_PEER_FIRST: u8 = 16;
 

@@ -92,6 +92,12 @@ impl Level {
     pub const SHARE_QUEUES: Level = Level(11);
     /// From here on `offsets` stores the principal that uses each group and transactional id.
     pub const OWNERS: Level = Level(11);
+    /// From here on the controllers keep idle transactional ids that their coordinators unload.
+    pub const PACKED_IDS: Level = Level(11);
+    /// From here on empty share groups expire.
+    pub const SHARE_EXPIRY: Level = Level(11);
+    /// A controller that supports this level answers [`crate::inspection`].
+    pub const INSPECTIONS: Level = Level(11);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);
 }

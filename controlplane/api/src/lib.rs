@@ -19,6 +19,8 @@ pub mod ids;
 pub mod image;
 #[doc(hidden)]
 pub mod in_place;
+#[doc(hidden)]
+pub mod inspection;
 pub mod legacy;
 pub mod level;
 pub mod map;

@@ -2,6 +2,8 @@
 
 pub mod calls;
 pub mod config;
+#[doc(hidden)]
+pub mod packing;
 pub mod record;
 
 use self::record::TransactionRecord;

@@ -3,7 +3,7 @@
 //! An owner must leave free a part of each limit that grows with what it has. So the largest owner
 //! is refused first, whichever one asks.
 
-use crate::limits::{MEMORY_PER_LASTING_BYTE, MEMORY_PER_TRANSIENT_BYTE};
+use crate::limits::{MEMORY_PER_LASTING_BYTE, MEMORY_PER_PACKED_BYTE, MEMORY_PER_TRANSIENT_BYTE};
 use crate::offsets::growth::Growth;
 use crate::offsets::usage::Usage;
 use crate::offsets::{OffsetsState, SHARE_PARTITIONS_MAX};
@@ -21,10 +21,12 @@ pub(crate) struct Limit {
     is_soft: bool,
 }
 
-/// Idle transactional ids have no limit here, because their coordinators evict them.
 #[derive(Clone, Copy)]
 pub(crate) struct Budget {
+    /// These refuse growth.
     limits: [Limit; 9],
+    /// Beyond this one, the largest owners lose their oldest ids.
+    packed: Limit,
 }
 
 impl Limit {
@@ -78,11 +80,23 @@ impl Budget {
                 it.transaction_bytes
             }),
         ];
-        Budget { limits }
+        let packed_max = memory_bytes / MEMORY_PER_PACKED_BYTE;
+        let packed = Limit::soft("idle transactional ids", packed_max, |it| it.packed_bytes);
+        Budget { limits, packed }
     }
 
-    pub(crate) fn limits(&self) -> &[Limit] {
-        &self.limits
+    pub(crate) fn limits(&self) -> impl Iterator<Item = &Limit> {
+        self.limits.iter().chain([&self.packed])
+    }
+
+    /// The limit on packed ids, if the next eviction is near and would include this owner.
+    pub(super) fn evicts(&self, total: &Usage, owned: &Usage, most_bytes: usize) -> Option<&Limit> {
+        let is_large = owned.packed_bytes > most_bytes / 8 * 7;
+        (is_large && self.evicts_soon(total)).then_some(&self.packed)
+    }
+
+    pub(super) fn evicts_soon(&self, total: &Usage) -> bool {
+        total.packed_bytes > self.packed.max / 4 * 3
     }
 
     /// The largest part that this usage takes of any limit. All its memory counts too, so that
@@ -90,8 +104,7 @@ impl Budget {
     pub(super) fn largest_part(&self, usage: &Usage) -> f64 {
         let part = |used: usize, limit: &Limit| used as f64 / limit.max.max(1) as f64;
         let parts = self
-            .limits
-            .iter()
+            .limits()
             .map(|limit| part((limit.measure)(usage), limit));
         parts.fold(part(usage.bytes(), &self.limits[0]), f64::max)
     }

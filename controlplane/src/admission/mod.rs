@@ -4,9 +4,11 @@
 //! adds nothing is never refused.
 
 mod budget;
+mod pending;
 mod reported;
 
 pub(crate) use self::budget::{Budget, Limit};
+pub(crate) use self::pending::{GrowthGuard, PendingGrowth};
 pub(crate) use self::reported::ReportedOwners;
 use crate::limits::MEMORY_PER_LASTING_BYTE;
 use crate::offsets::growth::Growth;
@@ -26,8 +28,9 @@ pub(crate) struct Admission<'a> {
     state: &'a OffsetsState,
     reported: &'a mut ReportedOwners,
     budget: Budget,
-    /// Includes the changes that were admitted so far.
+    /// Includes the changes that were admitted so far, also in other requests.
     total: Usage,
+    growth: GrowthGuard,
     /// The same by the kind and name of each owner that had to be measured.
     owned: HashMap<(&'static str, String), Usage>,
     owner_changes: Vec<GroupChange>,
@@ -45,13 +48,15 @@ impl<'a> Admission<'a> {
     pub(crate) fn new(
         state: &'a OffsetsState,
         reported: &'a mut ReportedOwners,
+        pending: &PendingGrowth,
         memory_bytes: usize,
     ) -> Self {
         Admission {
             state,
             reported,
             budget: Budget::new(state, memory_bytes),
-            total: state.usage(),
+            total: state.usage() + pending.total(),
+            growth: pending.guard(),
             owned: HashMap::new(),
             owner_changes: Vec::new(),
         }
@@ -91,6 +96,7 @@ impl<'a> Admission<'a> {
             *owned = *owned + added;
         }
         self.total = self.total + added;
+        self.growth.add(added);
         if let (Some(principal), None) = (principal, stored) {
             self.store(OwnerReport::new(subject, &principal));
         }
@@ -127,8 +133,13 @@ impl<'a> Admission<'a> {
     }
 
     /// The changes that store owners. They must follow those that create the subjects.
-    pub(crate) fn into_owner_changes(self) -> Vec<GroupChange> {
-        self.owner_changes
+    pub(crate) fn take_owner_changes(&mut self) -> Vec<GroupChange> {
+        std::mem::take(&mut self.owner_changes)
+    }
+
+    /// To be kept until the changes are applied.
+    pub(crate) fn into_growth(self) -> GrowthGuard {
+        self.growth
     }
 
     fn store(&mut self, report: OwnerReport<'_>) {
@@ -162,6 +173,8 @@ pub(crate) fn largest_owners<'a>(
 ) -> Vec<LargeOwner<'a>> {
     let part = |usage: &Usage| budget.largest_part(usage);
     let total = state.usage();
+    let packed = state.packed_ids().owners();
+    let most_packed = packed.map(|(_, it)| it.packed_bytes).max().unwrap_or(0);
     let mut largest: Vec<LargeOwner<'a>> = Vec::new();
     for (owner, usage) in state.owners() {
         let own_part = part(&usage);
@@ -169,7 +182,9 @@ pub(crate) fn largest_owners<'a>(
             continue;
         }
         let place = largest.partition_point(|it| part(&it.usage) >= own_part);
-        let reached = budget.reached_by(&total, &usage).copied();
+        let reached = (budget.reached_by(&total, &usage))
+            .or_else(|| budget.evicts(&total, &usage, most_packed))
+            .copied();
         largest.insert(
             place,
             LargeOwner {
@@ -185,7 +200,8 @@ pub(crate) fn largest_owners<'a>(
 
 /// Whether an owner may be close to a limit. Takes constant time.
 pub(crate) fn is_scarce(state: &OffsetsState, budget: &Budget) -> bool {
-    !budget.is_ample(&state.usage())
+    let total = state.usage();
+    !budget.is_ample(&total) || budget.evicts_soon(&total)
 }
 
 #[cfg(test)]

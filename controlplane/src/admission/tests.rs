@@ -20,6 +20,7 @@ const PRODUCER: Producer = Producer { id: 7, epoch: 0 };
 struct Leader {
     state: OffsetsState,
     reported: ReportedOwners,
+    pending: PendingGrowth,
     memory_bytes: usize,
     number: u64,
 }
@@ -33,6 +34,7 @@ impl Leader {
         Leader {
             state,
             reported: ReportedOwners::default(),
+            pending: PendingGrowth::default(),
             memory_bytes: MEMORY_BYTES,
             number: 0,
         }
@@ -45,9 +47,15 @@ impl Leader {
     }
 
     fn report(&mut self, subject: Subject<'_>, principal: &str) {
-        let mut admission = Admission::new(&self.state, &mut self.reported, self.memory_bytes);
+        let mut admission = Admission::new(
+            &self.state,
+            &mut self.reported,
+            &self.pending,
+            self.memory_bytes,
+        );
         admission.note(OwnerReport::new(subject, principal));
-        let owners = OffsetsCommand::ChangeGroups(admission.into_owner_changes());
+        let owners = OffsetsCommand::ChangeGroups(admission.take_owner_changes());
+        drop(admission);
         self.state.apply(&owners);
     }
 
@@ -58,11 +66,17 @@ impl Leader {
             by: self.authority(),
             action,
         };
-        let mut admission = Admission::new(&self.state, &mut self.reported, self.memory_bytes);
+        let mut admission = Admission::new(
+            &self.state,
+            &mut self.reported,
+            &self.pending,
+            self.memory_bytes,
+        );
         if admission.admit_group_change(&change).is_err() {
             return false;
         }
-        let owners = OffsetsCommand::ChangeGroups(admission.into_owner_changes());
+        let owners = OffsetsCommand::ChangeGroups(admission.take_owner_changes());
+        drop(admission);
         let response = self
             .state
             .apply(&OffsetsCommand::ChangeGroups(vec![change]));
@@ -81,9 +95,15 @@ impl Leader {
         };
         let original = OffsetsCommand::ChangeTransactions(vec![change.clone()]);
         let growth = Growth::of_transaction(&self.state, &change);
-        let mut admission = Admission::new(&self.state, &mut self.reported, self.memory_bytes);
+        let mut admission = Admission::new(
+            &self.state,
+            &mut self.reported,
+            &self.pending,
+            self.memory_bytes,
+        );
         admission.limit_transaction(&mut change, growth);
-        let owners = OffsetsCommand::ChangeGroups(admission.into_owner_changes());
+        let owners = OffsetsCommand::ChangeGroups(admission.take_owner_changes());
+        drop(admission);
         let done = Response::Done(vec![Ok(())]);
         let is_done = self
             .state
@@ -225,7 +245,7 @@ const FLOODS: [fn(&mut Leader, &str) -> bool; 5] = [
     |leader, name| {
         let id = 100 + leader.number as i64;
         leader.transaction(name, init(Producer { id, epoch: 0 }))
-            && leader.transaction(name, add(128))
+            && leader.transaction(name, add(60))
     },
 ];
 
@@ -365,4 +385,58 @@ fn a_group_without_an_owner_gets_the_first_principal_that_is_reported() {
     assert!(leader.group("billing", commit(2, 0)));
     assert_eq!(leader.state.principal_of(group), Some("User:billing"));
     leader.check_accounts();
+}
+
+#[test]
+fn requests_in_flight_do_not_take_the_same_room() {
+    let mut leader = Leader::new(Level::OWNERS);
+    let half = Growth {
+        lasting: Usage::of_offsets(1, BUDGET_BYTES / 2),
+        ..Growth::default()
+    };
+    let mut admit = |group| {
+        let reported = &mut leader.reported;
+        let mut admission = Admission::new(&leader.state, reported, &leader.pending, MEMORY_BYTES);
+        let admitted = admission.admit(Subject::Group(group), half);
+        admitted.map(|()| admission.into_growth())
+    };
+    let first = admit("first").unwrap();
+    assert!(admit("second").is_err());
+    drop(first);
+    assert!(admit("second").is_ok());
+}
+
+#[test]
+fn a_share_group_expires_from_level_11_on_unless_it_was_reset() {
+    use control_api::groups::roster::{RosterKind, RosterUpdate};
+
+    let emptied = || {
+        GroupAction::UpdateRoster(Box::new(RosterUpdate {
+            kind: RosterKind::Share,
+            epoch: 2,
+            topology: None,
+            members: Vec::new(),
+            removed: Vec::new(),
+            topics: vec![(TOPIC, 3)],
+            timestamp_ms: 1_000,
+        }))
+    };
+    let expire = |leader: &mut Leader, now_ms| {
+        let expiry = Expiry {
+            now_ms,
+            retention_ms: 500,
+        };
+        for groups in leader.state.expired(expiry) {
+            (leader.state).apply(&OffsetsCommand::ExpireOffsets { expiry, groups });
+        }
+        leader.state.usage().share_partitions
+    };
+    let mut leader = Leader::new(Level::SHARE_GROUPS);
+    assert!(leader.group("abandoned", emptied()));
+    assert_eq!(expire(&mut leader, 9_000), 3);
+    (leader.state).apply(&OffsetsCommand::RaiseFeatureLevel(Level::SHARE_EXPIRY));
+    assert!(leader.group("reset", emptied()) && leader.group("reset", shares(3)));
+    assert_eq!(expire(&mut leader, 1_499), 6);
+    assert_eq!(expire(&mut leader, 1_500), 3);
+    assert!(leader.state.knows("reset") && !leader.state.knows("abandoned"));
 }

@@ -1,7 +1,7 @@
 //! Checks the changes of a request against the budget of the `offsets` state.
 
 use super::{Backend, Handlers, RaftGroup};
-use crate::admission::{self, Admission, Budget};
+use crate::admission::{self, Admission, Budget, GrowthGuard};
 use crate::offsets::OffsetsState;
 use control_api::calls::Results;
 use control_api::groups::GroupChange;
@@ -24,8 +24,11 @@ pub(super) struct Admitted<T> {
     pub(super) answers: Answers,
 }
 
-/// For each change of the request, its result unless it is proposed.
-pub(super) struct Answers(Vec<Option<Result<(), ControlError>>>);
+pub(super) struct Answers {
+    /// For each change of the request, its result unless it is proposed.
+    known: Vec<Option<Result<(), ControlError>>>,
+    _growth: GrowthGuard,
+}
 
 impl From<Result<(), ControlError>> for Verdict {
     fn from(admitted: Result<(), ControlError>) -> Verdict {
@@ -40,7 +43,7 @@ impl Answers {
     /// `applied` begins with the results of the proposed changes.
     pub(super) fn complete(self, applied: Results) -> Results {
         let mut applied = applied.into_iter();
-        let results = self.0.into_iter();
+        let results = self.known.into_iter();
         Vec::from_iter(results.filter_map(|known| known.or_else(|| applied.next())))
     }
 }
@@ -53,10 +56,13 @@ impl<B: Backend> Handlers<B> {
     ) -> Result<Admitted<T>, ControlError> {
         let mut answers = Vec::with_capacity(requested.len());
         let mut changes = requested;
-        let owner_changes = self.0.offsets(|state| {
+        let mut owner_changes = Vec::new();
+        let growth = self.0.offsets(|state| {
             let reported = self.0.state().reported_owners.lock();
             let mut reported = reported.unwrap_or_else(PoisonError::into_inner);
-            let mut admission = Admission::new(state, &mut reported, self.config().memory_bytes);
+            let pending = &self.0.state().pending_growth;
+            let mut admission =
+                Admission::new(state, &mut reported, pending, self.config().memory_bytes);
             changes.retain_mut(|change| {
                 answers.push(match decide(state, &mut admission, change) {
                     Verdict::Propose => None,
@@ -64,7 +70,8 @@ impl<B: Backend> Handlers<B> {
                 });
                 matches!(answers.last(), Some(None))
             });
-            admission.into_owner_changes()
+            owner_changes = admission.take_owner_changes();
+            admission.into_growth()
         });
         // Only the leader's state is current enough for an answer without a proposal.
         if changes.len() < answers.len() {
@@ -73,7 +80,10 @@ impl<B: Backend> Handlers<B> {
         Ok(Admitted {
             changes,
             owner_changes,
-            answers: Answers(answers),
+            answers: Answers {
+                known: answers,
+                _growth: growth,
+            },
         })
     }
 

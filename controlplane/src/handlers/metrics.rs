@@ -3,6 +3,7 @@
 use super::RaftGroup;
 use control_api::balancing::{BalancerStatus, MoveReason};
 use control_api::message::ControlError;
+use control_api::transactions::packing::{UNKNOWN_ID, UNPACKED};
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 
 #[derive(Clone)]
@@ -12,6 +13,8 @@ pub struct HandlerMetrics {
     pub offset_commits: IntCounter,
     refused_commits: IntCounterVec,
     transaction_changes: IntCounterVec,
+    /// By cause.
+    pub(super) removed_ids: IntCounterVec,
     /// By reason.
     pub fences: IntCounterVec,
     /// By reason.
@@ -54,6 +57,12 @@ impl HandlerMetrics {
                 "result",
                 &["applied", "fenced", "limit"],
             )?,
+            removed_ids: counters(
+                "millrace_controller_transactional_ids_removed_total",
+                "Packed transactional ids that this controller removed, by cause: expired, or evicted to stay within their budget.",
+                "cause",
+                &["expired", "evicted"],
+            )?,
             fences: counters(
                 "millrace_controller_fences_total",
                 "Brokers that this controller fenced, by reason: silent (the session ended) or left (the broker shut down).",
@@ -90,6 +99,7 @@ impl HandlerMetrics {
         registry.register(Box::new(self.offset_commits.clone()))?;
         registry.register(Box::new(self.refused_commits.clone()))?;
         registry.register(Box::new(self.transaction_changes.clone()))?;
+        registry.register(Box::new(self.removed_ids.clone()))?;
         registry.register(Box::new(self.balancer_moves.clone()))?;
         registry.register(Box::new(self.balancer_refusals.clone()))?;
         registry.register(Box::new(self.moving_partitions.clone()))?;
@@ -125,7 +135,7 @@ impl HandlerMetrics {
     pub(super) fn count_transaction_changes(&self, results: &[Result<(), ControlError>]) {
         for result in results {
             let label = match result {
-                Ok(()) => "applied",
+                Ok(()) | Err(UNPACKED | UNKNOWN_ID) => "applied",
                 Err(ControlError::LimitReached(_)) => "limit",
                 Err(_) => "fenced",
             };

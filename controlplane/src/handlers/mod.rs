@@ -12,6 +12,7 @@ pub(crate) mod metrics;
 mod mirror;
 mod offsets;
 mod partitions;
+mod pruning;
 mod reports;
 mod security;
 mod share;
@@ -20,9 +21,9 @@ mod topics;
 mod transactions;
 
 use self::metrics::HandlerMetrics;
-use crate::admission::ReportedOwners;
+use crate::admission::{PendingGrowth, ReportedOwners};
 use crate::balance::Monitor;
-use crate::command::{ExtraMetaCommand, MetaCommand, OffsetsCommand};
+use crate::command::{ExtraMetaCommand, ExtraOffsetsCommand, MetaCommand, OffsetsCommand};
 use crate::lags::LogEnds;
 use crate::limits::{GROUP_PAGE_BYTES, GROUPS_PER_ANSWER_MAX, TRANSACTION_PAGE_BYTES};
 use crate::meta::MetaState;
@@ -71,6 +72,12 @@ pub trait Backend {
         &self,
         command: &OffsetsCommand,
     ) -> impl Future<Output = Result<Response, ControlError>>;
+    fn propose_extra_offsets(
+        &self,
+        _command: &ExtraOffsetsCommand,
+    ) -> impl Future<Output = Result<Response, ControlError>> {
+        async { Err(ControlError::UnsupportedVersion) }
+    }
 
     fn raft_status(&self, group: RaftGroup) -> RaftGroupStatus;
     fn quorum(&self, group: RaftGroup) -> QuorumStatus;
@@ -144,6 +151,7 @@ pub struct HandlerState {
     failures: Mutex<reports::Failures>,
     mirror_reports: Mutex<reports::MirrorReports>,
     reported_owners: Mutex<ReportedOwners>,
+    pending_growth: PendingGrowth,
     offset_changes: Arc<Mutex<ChangeTracker>>,
     pub(crate) log_ends: Arc<LogEnds>,
     pub(crate) metrics: HandlerMetrics,
@@ -158,6 +166,7 @@ impl HandlerState {
             failures: Mutex::default(),
             mirror_reports: Mutex::default(),
             reported_owners: Mutex::default(),
+            pending_growth: PendingGrowth::default(),
             offset_changes: Arc::default(),
             log_ends: Arc::default(),
             metrics: HandlerMetrics::new()?,

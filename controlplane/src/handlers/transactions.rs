@@ -10,7 +10,7 @@ use control_api::calls::{
     SummarizeTransactions,
 };
 use control_api::message::ControlError;
-use control_api::transactions::RESOLUTIONS_MAX;
+use control_api::transactions::{RESOLUTIONS_MAX, packing};
 
 impl<B: Backend> Handler<ChangeTransactions> for Handlers<B> {
     async fn handle(&self, call: ChangeTransactions) -> Outcome<ChangeTransactions> {
@@ -37,6 +37,9 @@ impl<B: Backend> Handler<ChangeTransactions> for Handlers<B> {
 impl<B: Backend> Handler<LoadTransactions> for Handlers<B> {
     async fn handle(&self, call: LoadTransactions) -> Outcome<LoadTransactions> {
         let store = self.read_offsets(OffsetsState::transaction_store).await?;
+        if let Some(id) = packing::single_id(&call) {
+            return Ok(store.page_of_one(id));
+        }
         let page_bytes = self.config().pages.transaction_bytes;
         let page = move || store.page(&call.shards, call.after.as_deref(), page_bytes);
         self.0.run_blocking(page).await

@@ -8,6 +8,10 @@
 
 use super::{Committed, ConsumerGroup, OffsetsState};
 use crate::command::{ExpiredGroup, Expiry};
+use control_api::level::Level;
+
+/// A reset of a share group has no time. The group stays until members have come and gone.
+pub(super) const RESET_TIMESTAMP_MS: i64 = 0;
 
 /// What one command may name, so that it stays far below the longest and is applied in a moment.
 const EXPIRED_PER_COMMAND_MAX: usize = 5_000;
@@ -37,7 +41,11 @@ impl OffsetsState {
     pub fn expired(&self, expiry: Expiry) -> Vec<Vec<ExpiredGroup>> {
         let mut portions = vec![Vec::new()];
         let (mut count, mut bytes) = (0, 0);
-        for (name, group) in self.groups.iter().filter(|(_, group)| group.may_expire()) {
+        for (name, group) in self
+            .groups
+            .iter()
+            .filter(|(_, group)| group.may_expire(self.feature_level))
+        {
             if self.staged.has_group(name) {
                 continue;
             }
@@ -76,9 +84,9 @@ impl OffsetsState {
     pub(super) fn expire(&mut self, expiry: Expiry, groups: &[ExpiredGroup]) {
         for ExpiredGroup { group, partitions } in groups {
             let known = self.groups.get(group.as_str());
-            let Some(known) =
-                known.filter(|known| known.may_expire() && !self.staged.has_group(group))
-            else {
+            let Some(known) = known.filter(|known| {
+                known.may_expire(self.feature_level) && !self.staged.has_group(group)
+            }) else {
                 continue;
             };
             let over = |key| {
@@ -98,10 +106,14 @@ impl OffsetsState {
 }
 
 impl ConsumerGroup {
-    fn may_expire(&self) -> bool {
+    fn may_expire(&self, level: Level) -> bool {
         match &self.completed {
-            // As in Kafka, a share group stays until it is deleted.
-            Some(last) => last.members.is_empty() && !self.is_share_group(),
+            Some(last) if self.is_share_group() => {
+                level >= Level::SHARE_EXPIRY
+                    && last.members.is_empty()
+                    && last.members.timestamp_ms() != RESET_TIMESTAMP_MS
+            }
+            Some(last) => last.members.is_empty(),
             None => self.generation < 0,
         }
     }

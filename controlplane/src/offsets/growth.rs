@@ -4,7 +4,7 @@ use super::OffsetsState;
 use super::members::replaced_by;
 use super::ownership::usage_of_id;
 use super::staged_index::Offsets;
-use super::transaction_store::is_reserved;
+use super::transaction_store::{idle_bytes, is_reserved};
 use super::usage::Usage;
 use control_api::groups::{
     ConsumersChange, GroupAction, GroupChange, PartitionOffset, StoredConsumers, StoredMember,
@@ -78,12 +78,14 @@ impl Growth {
             state.transactions.records.get(change.id.as_str()),
             &change.action,
         ) {
+            (None, _) if state.transactions.packed.contains(&change.id) => {}
             (None, _) => {
                 let record = TransactionRecord::create(change);
                 growth.lasting = record.as_ref().map(usage_of_id).unwrap_or_default();
             }
             (Some(record), TransactionAction::Add(added)) if !is_reserved(record, added) => {
-                growth.transient.transaction_bytes = added.len() * PARTITION_BYTES;
+                growth.transient.transaction_bytes =
+                    idle_bytes(record) + added.len() * PARTITION_BYTES;
             }
             (Some(_), _) => {}
         }

@@ -2,6 +2,7 @@
 //!
 //! The stored types, and the entry types that they hold, never change. New state goes into a new section.
 
+use super::packed::{Block, PackedIds};
 use super::share::{ShareImage, ShareStore};
 use super::staged_index::Offsets;
 use super::{ArchivedConsumerGroup, Committed, ConsumerGroup, OffsetsState};
@@ -29,6 +30,7 @@ const REFUSED_TRANSACTIONS: SectionId = SectionId::new(9, 1);
 const SHARES: SectionId = SectionId::new(10, 1);
 const GROUP_OWNERS: SectionId = SectionId::new(11, 1);
 const ID_OWNERS: SectionId = SectionId::new(12, 1);
+const PACKED_IDS: SectionId = SectionId::new(13, 1);
 
 /// By principal: the names of the groups or the transactional ids that it owns.
 type Owned = BTreeMap<String, Vec<String>>;
@@ -65,6 +67,8 @@ struct TransactionsImage {
     staged: Vec<(String, String, Offsets)>,
     expired: BTreeMap<u32, Authority>,
     refused: BTreeMap<u32, Authority>,
+    /// Empty below feature level 11.
+    packed: Vec<Block>,
 }
 
 control_api::sectioned! { OffsetsImage: 226 was [1 below 5: ImageWithoutMembers, 2 below 9: ImageV2] }
@@ -83,6 +87,7 @@ impl Sectioned for OffsetsImage {
         sections.put(SHARES, &self.shares);
         sections.put(GROUP_OWNERS, &self.owners.groups);
         sections.put(ID_OWNERS, &self.owners.ids);
+        sections.put(PACKED_IDS, &self.transactions.packed);
     }
 
     fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
@@ -127,6 +132,7 @@ impl OffsetsImage {
                 staged: sections.take(STAGED_OFFSETS)?,
                 expired: sections.take(EXPIRED_TRANSACTIONS)?,
                 refused: sections.take(REFUSED_TRANSACTIONS)?,
+                packed: sections.take(PACKED_IDS)?,
             },
         })
     }
@@ -253,6 +259,7 @@ impl OffsetsState {
                 staged: staged.collect(),
                 expired: self.transactions.expired.clone(),
                 refused: self.transactions.refused.clone(),
+                packed: self.transactions.packed.to_blocks(),
             },
             groups: groups
                 .map(|(name, group)| (name.to_string(), GroupImage(group.clone())))
@@ -288,6 +295,7 @@ impl OffsetsState {
         }
         state.transactions.expired = image.transactions.expired;
         state.transactions.refused = image.transactions.refused;
+        state.transactions.packed = PackedIds::from_blocks(image.transactions.packed);
         state.recount();
         for (principal, groups) in &image.owners.groups {
             for name in groups {

@@ -16,6 +16,7 @@ pub(crate) mod growth;
 mod image;
 mod members;
 pub(crate) mod ownership;
+mod packed;
 mod roster;
 mod share;
 mod staged;
@@ -34,7 +35,7 @@ use self::accounts::Accounts;
 use self::committed::Committed;
 use self::share::ShareStore;
 use self::staged_index::Staged;
-use crate::command::{Commit, GroupClaim, GroupDeletion, OffsetsCommand};
+use crate::command::{Commit, ExtraOffsetsCommand, GroupClaim, GroupDeletion, OffsetsCommand};
 use crate::rules::Rules;
 use control_api::groups::roster::RosterKind;
 use control_api::groups::{Authority, GroupSummary, PartitionOffset, StoredMembers};
@@ -190,6 +191,12 @@ impl OffsetsState {
                 Response::Done(results.collect())
             }
         }
+    }
+
+    #[doc(hidden)]
+    pub fn apply_extra(&mut self, command: &ExtraOffsetsCommand) -> Response {
+        let ExtraOffsetsCommand::PruneIds(pruning) = command;
+        ExtraOffsetsCommand::removed(self.transactions.packed.prune(pruning))
     }
 
     /// What the group has committed, in topic and partition order. An unknown group has committed nothing.

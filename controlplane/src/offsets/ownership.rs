@@ -3,10 +3,12 @@
 use super::accounts::Accounts;
 use super::committed::Committed;
 use super::staged::name_bytes;
-use super::usage::{IDLE_ID_BYTES, Usage};
+use super::transaction_store::idle_bytes;
+use super::usage::Usage;
 use super::{ConsumerGroup, OffsetsState};
 use control_api::owners::{OwnerReport, Subject, shortened};
 use control_api::transactions::record::TransactionRecord;
+use std::collections::BTreeSet;
 use std::ops::Bound::Included;
 
 /// Who state is charged to.
@@ -44,7 +46,7 @@ impl OffsetsState {
     /// Takes constant time.
     pub(crate) fn usage(&self) -> Usage {
         let ids = self.transactions.records.len();
-        let id_bytes = ids * IDLE_ID_BYTES + self.transactions.id_name_bytes;
+        let id_bytes = self.transactions.idle_bytes;
         Usage {
             groups: self.groups.len(),
             group_name_bytes: self.group_name_bytes,
@@ -58,6 +60,7 @@ impl OffsetsState {
             transactional_ids: ids,
             id_bytes,
             transaction_bytes: self.transactions.bytes.saturating_sub(id_bytes),
+            ..self.transactions.packed.usage()
         }
     }
 
@@ -75,7 +78,9 @@ impl OffsetsState {
     /// For a group that is its own owner, this visits its offsets and members.
     pub(crate) fn usage_of(&self, owner: Owner<'_>) -> Usage {
         match owner {
-            Owner::Principal(principal) => self.accounts.usage_of(principal),
+            Owner::Principal(principal) => {
+                self.accounts.usage_of(principal) + self.transactions.packed.usage_of(principal)
+            }
             Owner::Itself(Subject::Group(name)) => (self.groups.get(name))
                 .map(|group| self.usage_of_group(name, group))
                 .unwrap_or_default(),
@@ -92,9 +97,9 @@ impl OffsetsState {
         let subjects = groups.chain(ids.map(|id| Subject::TransactionalId(id)));
         let unowned = subjects.filter(|subject| self.principal_of(*subject).is_none());
         let unowned = unowned.map(Owner::Itself);
-        let principals = self.accounts.principals();
-        (principals.map(|(principal, usage)| (Owner::Principal(principal), usage)))
-            .chain(unowned.map(|owner| (owner, self.usage_of(owner))))
+        let principals = (self.accounts.principals()).chain(self.transactions.packed.owners());
+        let principals = BTreeSet::from_iter(principals.map(|(name, _)| Owner::Principal(name)));
+        (principals.into_iter().chain(unowned)).map(|owner| (owner, self.usage_of(owner)))
     }
 
     /// Does nothing for a subject that does not exist.
@@ -155,7 +160,7 @@ impl OffsetsState {
 }
 
 pub(super) fn usage_of_id(record: &TransactionRecord) -> Usage {
-    let id_bytes = IDLE_ID_BYTES + record.id.len();
+    let id_bytes = idle_bytes(record);
     Usage {
         transactional_ids: 1,
         id_bytes,

@@ -1,8 +1,10 @@
 //! Applies a coordinator's changes of share groups and Streams groups, and keeps each group id to one type.
 
 use super::OffsetsState;
+use super::expiry::RESET_TIMESTAMP_MS;
 use control_api::groups::roster::{Roster, RosterKind, RosterUpdate};
 use control_api::groups::{Authority, GroupAction, StoredMembers};
+use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::share::ShareReset;
 
@@ -60,9 +62,18 @@ impl OffsetsState {
     ) -> Outcome {
         self.shares.check_reset(name, reset)?;
         // Recording the decision keeps a repeated copy from resetting the group again.
-        if self.resize(name, by, 0, 0)?.is_none() {
-            let roster = Box::new(Roster::new(RosterKind::Share));
-            self.keep_members(name, by, StoredMembers::Roster(roster))?;
+        let postpones_expiry =
+            self.feature_level >= Level::SHARE_EXPIRY && !reset.starts.is_empty();
+        match self.resize(name, by, 0, 0)? {
+            Some(StoredMembers::Roster(roster)) if postpones_expiry => {
+                roster.timestamp_ms = RESET_TIMESTAMP_MS;
+            }
+            Some(_) => {}
+            None => {
+                let mut roster = Box::new(Roster::new(RosterKind::Share));
+                roster.timestamp_ms = RESET_TIMESTAMP_MS;
+                self.keep_members(name, by, StoredMembers::Roster(roster))?;
+            }
         }
         self.shares.reset(name, reset);
         Ok(())

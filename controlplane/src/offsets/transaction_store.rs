@@ -1,5 +1,6 @@
 //! The records of all transactional ids, with their index by producer id and their size.
 
+use super::packed::PackedIds;
 use crate::rules::Rules;
 use control_api::groups::Authority;
 use control_api::ids::TopicId;
@@ -30,7 +31,9 @@ pub(crate) struct TransactionStore {
     pub(super) refused: BTreeMap<u32, Authority>,
     /// The size of the records, and of the names under which offsets are staged.
     pub(super) bytes: usize,
-    pub(super) id_name_bytes: usize,
+    /// The part of `bytes` that [`idle_bytes`] counts.
+    pub(super) idle_bytes: usize,
+    pub(super) packed: PackedIds,
     pub(super) staged_offsets: usize,
     pub(super) staged_metadata_bytes: usize,
 }
@@ -58,10 +61,17 @@ impl TransactionStore {
         TransactionPage { records, is_last }
     }
 
+    pub(crate) fn page_of_one(&self, id: &str) -> TransactionPage {
+        TransactionPage {
+            records: Vec::from_iter(self.records.get(id).cloned()),
+            is_last: true,
+        }
+    }
+
     /// Visits every record.
     pub(crate) fn summary(&self) -> TransactionSummary {
         let mut summary = TransactionSummary {
-            ids: self.records.len() as u64,
+            ids: (self.records.len() + self.packed.usage().packed_ids) as u64,
             bytes: self.bytes as u64,
             staged_offsets: self.staged_offsets as u64,
             ..TransactionSummary::default()
@@ -90,7 +100,7 @@ impl TransactionStore {
             self.by_producer.insert(producer_id, id.clone());
         }
         self.bytes += record.bytes();
-        self.id_name_bytes += id.len();
+        self.idle_bytes += idle_bytes(&record);
         self.records.insert(id, record);
     }
 
@@ -178,7 +188,9 @@ impl TransactionStore {
         };
         let before = producer_ids(record);
         self.bytes -= record.bytes();
+        self.idle_bytes -= idle_bytes(record);
         record.apply(change);
+        self.idle_bytes += idle_bytes(record);
         self.bytes += record.bytes();
         let after = producer_ids(record);
         for producer_id in before.difference(&after) {
@@ -195,11 +207,19 @@ impl TransactionStore {
             return;
         };
         self.bytes -= record.bytes();
-        self.id_name_bytes -= id.len();
+        self.idle_bytes -= idle_bytes(record);
         for producer_id in producer_ids(record) {
             self.by_producer.remove(&producer_id);
         }
         self.records.remove(id);
+    }
+}
+
+/// The size of a record that has no transaction and no reservation, and otherwise zero.
+pub(super) fn idle_bytes(record: &TransactionRecord) -> usize {
+    match record.open.is_none() && record.unfinished.is_empty() {
+        true => record.bytes(),
+        false => 0,
     }
 }
 

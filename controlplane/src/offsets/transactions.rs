@@ -4,14 +4,16 @@
 
 use super::OffsetsState;
 use super::ownership::Owner;
+use super::packed::{ANONYMOUS, PackedIds};
 use super::transaction_store::{
-    REFUSED_PARTITIONS, TransactionStore, exceeds_partitions, is_reserved, raise,
+    REFUSED_PARTITIONS, TransactionStore, exceeds_partitions, idle_bytes, is_reserved, raise,
 };
 use crate::rules::Rules;
 use control_api::image::coordinator_shard;
 use control_api::level::Level;
 use control_api::message::ControlError;
-use control_api::owners::Subject;
+use control_api::owners::{OwnerReport, Subject};
+use control_api::transactions::packing::{self, UNKNOWN_ID, UNPACKED};
 use control_api::transactions::record::{
     Ending, TransactionAction, TransactionChange, TransactionRecord,
 };
@@ -24,7 +26,7 @@ use control_api::transactions::{
 const OWNER_BYTES_MAX: usize = 256 * 1024;
 
 impl OffsetsState {
-    /// All records, in the order of their ids.
+    /// All records but those of packed ids, in the order of their ids.
     pub fn transactions(&self) -> impl Iterator<Item = &TransactionRecord> {
         self.transactions.records.values()
     }
@@ -80,6 +82,10 @@ impl OffsetsState {
         self.transactions.clone()
     }
 
+    pub(crate) fn packed_ids(&self) -> &PackedIds {
+        &self.transactions.packed
+    }
+
     /// Prepares a backup for service. Partitions may have seen later epochs and transaction numbers than the backup has, so every
     /// transactional id must continue with a new producer id. Decisions stay until their markers are written. Partition leaders abort
     /// the transactions that were open, because they resolve to `Unknown`.
@@ -96,6 +102,7 @@ impl OffsetsState {
                 self.transactions.insert(record);
             }
         }
+        self.transactions.packed = PackedIds::default();
         self.recount();
     }
 
@@ -122,16 +129,30 @@ impl OffsetsState {
         }
         let rules = Rules::of(self.feature_level);
         let Some(record) = self.transactions.records.get(id) else {
+            self.unpack(change, shard)?;
             return self.transactions.create(change, shard, rules);
         };
         if by == record.by {
-            return Ok(());
+            return match change.action {
+                TransactionAction::Init { producer, .. }
+                    if producer != record.producer && self.feature_level >= Level::PACKED_IDS =>
+                {
+                    Err(UNPACKED)
+                }
+                _ => Ok(()),
+            };
         }
         if by < record.by {
             return Err(ControlError::FencedCommit);
         }
         match &change.action {
             TransactionAction::Expire => {
+                if packing::packs(change) && idle_bytes(record) > 0 {
+                    let owner = self.accounts.owner_of(Subject::TransactionalId(id));
+                    let owner = owner.map_or(ANONYMOUS, |owner| owner);
+                    let record = record.clone();
+                    self.transactions.packed.insert(&record, owner);
+                }
                 self.end_staged(id, false);
                 self.transactions.remove(id);
                 raise(&mut self.transactions.expired, shard, by);
@@ -159,5 +180,27 @@ impl OffsetsState {
         }
         self.transactions.update(change);
         Ok(())
+    }
+
+    /// For a change to an id without a record. Fails unless the change is still to be applied.
+    fn unpack(&mut self, change: &TransactionChange, shard: u32) -> Result<(), ControlError> {
+        let if_unknown = match change.action {
+            _ if self.feature_level < Level::PACKED_IDS => return Ok(()),
+            TransactionAction::Init { .. } => Ok(()),
+            TransactionAction::Finish => Err(UNKNOWN_ID),
+            _ => return Ok(()),
+        };
+        if self.transactions.expired.get(&shard) > Some(&change.by) {
+            return Err(ControlError::FencedCommit);
+        }
+        let Some(unpacked) = self.transactions.packed.take(&change.id, change.by) else {
+            return if_unknown;
+        };
+        self.transactions.insert(unpacked.record);
+        if *unpacked.owner != *ANONYMOUS {
+            let subject = Subject::TransactionalId(&change.id);
+            self.set_owner(OwnerReport::new(subject, &unpacked.owner));
+        }
+        Err(UNPACKED)
     }
 }

@@ -8,8 +8,8 @@ const GROUP_BYTES: usize = 800;
 const OFFSET_BYTES: usize = 160;
 const SHARE_PARTITION_BYTES: usize = 200;
 
-/// What `TransactionRecord::bytes` counts for an idle id, without its name.
-pub(super) const IDLE_ID_BYTES: usize = 256;
+/// The resident size of a transaction record, for each byte that `TransactionRecord::bytes` counts.
+const MEMORY_PER_RECORD_BYTE: usize = 2;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
@@ -23,10 +23,14 @@ pub(crate) struct Usage {
     pub(crate) member_bytes: usize,
     pub(crate) share_partitions: usize,
     pub(crate) share_range_bytes: usize,
+    /// Without the packed ones.
     pub(crate) transactional_ids: usize,
+    /// The records of idle ids, which their coordinators limit.
     pub(crate) id_bytes: usize,
-    /// What the ids take beyond `id_bytes`, for open and unfinished transactions.
+    /// The records with open and unfinished transactions.
     pub(crate) transaction_bytes: usize,
+    pub(crate) packed_ids: usize,
+    pub(crate) packed_bytes: usize,
 }
 
 impl Usage {
@@ -57,7 +61,11 @@ impl Usage {
 
     /// What it takes of a controller's memory, without the copies that snapshots make.
     pub(crate) fn bytes(&self) -> usize {
-        self.lasting_bytes() + self.transient_bytes() + self.share_range_bytes + self.id_bytes
+        self.lasting_bytes()
+            + self.transient_bytes()
+            + self.share_range_bytes
+            + self.id_bytes * MEMORY_PER_RECORD_BYTE
+            + self.packed_bytes
     }
 
     /// Groups, committed offsets and share partitions.
@@ -74,7 +82,7 @@ impl Usage {
     /// What comes and goes while applications run: members, transactions and staged offsets.
     pub(crate) fn transient_bytes(&self) -> usize {
         self.member_bytes
-            + self.transaction_bytes
+            + self.transaction_bytes * MEMORY_PER_RECORD_BYTE
             + self.staged_offsets * OFFSET_BYTES
             + self.staged_metadata_bytes
     }
@@ -93,6 +101,8 @@ impl Usage {
             transactional_ids: combine(self.transactional_ids, other.transactional_ids),
             id_bytes: combine(self.id_bytes, other.id_bytes),
             transaction_bytes: combine(self.transaction_bytes, other.transaction_bytes),
+            packed_ids: combine(self.packed_ids, other.packed_ids),
+            packed_bytes: combine(self.packed_bytes, other.packed_bytes),
         }
     }
 }

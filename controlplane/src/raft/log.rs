@@ -4,7 +4,9 @@
 //! groups them into one flush.
 
 use super::flusher::{Flushed, Flusher};
+use super::log_space::{LogSpace, OpenFile};
 use super::repair;
+use super::reserve::Reserve;
 use super::types::{Entry, EntryPayload, LogId, Proposal, TypeConfig, Vote};
 use super::wire::{WireLogId, WireMembership, WireVote};
 use crate::command::COMMAND_BYTES_MAX;
@@ -28,7 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// A file of the log. Whole files are deleted once a snapshot covers them.
-const FILE_BYTES: usize = 8 << 20;
+pub(crate) const FILE_BYTES: usize = 8 << 20;
 const READ_BUFFER_BYTES: usize = 1 << 20;
 /// Recent entries kept in memory, which is where followers are served from.
 const CACHE_FILES: usize = 8;
@@ -43,6 +45,7 @@ pub(crate) struct LogStore {
     log: Arc<SharedLog>,
     /// From a write to its being on stable storage.
     flush_seconds: Option<Histogram>,
+    space: Option<Arc<LogSpace>>,
 }
 
 impl LogStore {
@@ -82,6 +85,7 @@ impl LogStore {
             flusher: Arc::new(Flusher::start(write)?),
             log,
             flush_seconds: None,
+            space: None,
         })
     }
 
@@ -89,6 +93,29 @@ impl LogStore {
     pub(crate) fn timed(mut self, flush_seconds: Histogram) -> Self {
         self.flush_seconds = Some(flush_seconds);
         self
+    }
+
+    /// Makes writes use the reserve on a full disk, and then wait for space.
+    pub(crate) fn with_reserve(mut self, reserve: &Arc<Reserve>) -> Self {
+        self.space = Some(Arc::new(LogSpace::new(Arc::clone(reserve))));
+        self
+    }
+
+    /// Must precede each record.
+    async fn make_room(&self, payload_bytes: usize) -> io::Result<()> {
+        let open_file = || {
+            let log = self.log();
+            let chunk = log.stat().open_chunk;
+            OpenFile {
+                path: log.config().wal.chunk_path(chunk.chunk_id).into(),
+                bytes: chunk.size,
+                bytes_max: log.config().wal.chunk_max_size() as u64,
+            }
+        };
+        match &self.space {
+            Some(space) => space.take(payload_bytes, open_file).await,
+            None => Ok(()),
+        }
     }
 
     fn timer(&self) -> Option<HistogramTimer> {
@@ -165,6 +192,7 @@ impl LogStore {
         change: impl FnOnce(&mut raft_log::RaftLog<LogTypes>) -> io::Result<T>,
     ) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
+        self.make_room(0).await?;
         change(&mut self.log())?;
         // Nobody waits any more when the node is being stopped.
         self.after_flush(|result| drop(sender.send(result)))?;
@@ -253,6 +281,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let Some(committed) = committed else {
             return Ok(());
         };
+        self.make_room(0).await?;
         self.log().commit(store_id(&committed))?;
         self.flusher.write_soon()
     }
@@ -266,7 +295,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        self.log().append(entries.into_iter().map(record))?;
+        for (id, payload) in entries.into_iter().map(record) {
+            self.make_room(payload.parts().1.len()).await?;
+            self.log().append([(id, payload)])?;
+        }
         self.after_flush(|result| callback.io_completed(result))
     }
 

@@ -1,7 +1,7 @@
 //! The two state machines as Raft sees them.
 
 use super::machine::Machine;
-use crate::command::{ExtraMetaCommand, MetaCommand, OffsetsCommand};
+use crate::command::{ExtraMetaCommand, ExtraOffsetsCommand, MetaCommand, OffsetsCommand};
 use crate::legacy::Replay;
 use crate::meta::{Elections, MetaState};
 use crate::offsets::{OffsetsImage, OffsetsState};
@@ -69,6 +69,9 @@ impl Machine for OffsetsState {
     ) -> Result<(Response, Vec<MetadataEvent>), CodecError> {
         if is_legacy(command) && self.feature_level() <= Level::FIRST {
             return Ok((Response::Done(Vec::new()), self.replay(at, command)?));
+        }
+        if ExtraOffsetsCommand::is_in(command) {
+            return Ok((self.apply_extra(&codec::decode(command)?), Vec::new()));
         }
         let command: OffsetsCommand = codec::decode(command)?;
         let response = self.apply(&command);

@@ -4,6 +4,7 @@ pub(crate) mod addresses;
 mod digest;
 mod flusher;
 pub(crate) mod log;
+mod log_space;
 pub(crate) mod machine;
 mod machines;
 pub(crate) mod memory;
@@ -11,6 +12,7 @@ pub(crate) mod migration;
 pub(crate) mod network;
 pub(crate) mod offline;
 mod repair;
+pub(crate) mod reserve;
 pub(crate) mod snapshot;
 #[cfg(test)]
 mod store_tests;

@@ -7,6 +7,7 @@
 //! Integers are little-endian; the checksum covers what `length` counts. A new snapshot is written beside the old one,
 //! flushed, and renamed over it, so a crash leaves one or the other.
 
+use super::reserve::Reserve;
 use super::types::SnapshotMeta;
 use super::wire::WireSnapshotMeta;
 use crate::clock::since_1970_ms;
@@ -28,6 +29,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 const MAGIC: &[u8; 8] = b"MILLSNAP";
 const HEADER_BYTES: usize = 20;
+/// What a file has beside the state.
+const FRAMING_BYTES_MAX: usize = 16 << 10;
+const UNFLUSHED_BYTES_MAX: usize = 4 << 20;
 const FILE_NAME: &str = "snapshot";
 const TEMPORARY_NAME: &str = "snapshot.new";
 
@@ -57,6 +61,7 @@ pub struct SnapshotStore {
     directory: PathBuf,
     /// The log index that the file covers.
     saved: Arc<Mutex<Option<u64>>>,
+    reserve: Option<Arc<Reserve>>,
 }
 
 impl SnapshotStore {
@@ -70,7 +75,13 @@ impl SnapshotStore {
         Ok(SnapshotStore {
             directory: directory.to_owned(),
             saved: Arc::default(),
+            reserve: None,
         })
+    }
+
+    pub(crate) fn with_reserve(mut self, reserve: &Arc<Reserve>) -> Self {
+        self.reserve = Some(Arc::clone(reserve));
+        self
     }
 
     /// An older snapshot than the one that is there is not saved: one that was built may come after one that was received.
@@ -83,7 +94,14 @@ impl SnapshotStore {
         }
         let temporary = self.directory.join(TEMPORARY_NAME);
         let written = File::create(&temporary).and_then(|file| {
-            write_snapshot(BufWriter::new(&file), level, meta, state)?;
+            if let Some(reserve) = &self.reserve {
+                reserve.allocate_snapshot(&file, (state.len() + FRAMING_BYTES_MAX) as u64)?;
+            }
+            let writer = FlushingWriter {
+                file: &file,
+                unflushed_bytes: 0,
+            };
+            write_snapshot(BufWriter::new(writer), level, meta, state)?;
             file.sync_all()
         });
         if let Err(error) = written {
@@ -113,6 +131,29 @@ impl SnapshotStore {
         let (meta, state) = read_snapshot(file)?;
         *saved = meta.last_log_id.as_ref().map(|id| id.index);
         Ok(Some((meta, state)))
+    }
+}
+
+/// Flushes in small steps, because the logs' flushes would wait for one large flush.
+struct FlushingWriter<'a> {
+    file: &'a File,
+    unflushed_bytes: usize,
+}
+
+impl Write for FlushingWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.unflushed_bytes == UNFLUSHED_BYTES_MAX {
+            self.file.sync_data()?;
+            self.unflushed_bytes = 0;
+        }
+        let len = bytes.len().min(UNFLUSHED_BYTES_MAX - self.unflushed_bytes);
+        let written = self.file.write(&bytes[..len])?;
+        self.unflushed_bytes += written;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

@@ -2,11 +2,19 @@
 //!
 //! A change is tagged with the virtual time at which it would be sent if all groups were served at
 //! once. The lowest tag goes first, so a small change does not wait for another group's backlog.
+//!
+//! A request takes longer the larger it is. So during a backlog, the changes of groups that ask for
+//! much less than the others get every second request to themselves.
 
 use std::collections::{BTreeMap, HashMap};
 use std::rc::Rc;
 
 use foldhash::fast::RandomState;
+
+/// Below this, all that waits goes together. The light changes together are no larger either.
+const BACKLOG_BYTES_MIN: usize = 32 * 1024;
+/// A change is light if the average waiting group has this many times its bytes.
+const LIGHT_RATIO: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Position {
@@ -31,6 +39,14 @@ pub(super) struct FairQueue<T> {
     peak_groups: usize,
     virtual_time: u64,
     arrivals: u64,
+    /// Of `entries` and `deferred`.
+    bytes: usize,
+    /// These go before all entries.
+    light: Vec<T>,
+    light_bytes: usize,
+    /// The size up to which a change is light, as of the last request. Zero without a backlog.
+    light_bytes_max: usize,
+    was_last_light: bool,
 }
 
 impl<T> Default for FairQueue<T> {
@@ -42,6 +58,11 @@ impl<T> Default for FairQueue<T> {
             peak_groups: 0,
             virtual_time: 0,
             arrivals: 0,
+            bytes: 0,
+            light: Vec::new(),
+            light_bytes: 0,
+            light_bytes_max: 0,
+            was_last_light: false,
         }
     }
 }
@@ -49,8 +70,16 @@ impl<T> Default for FairQueue<T> {
 impl<T> FairQueue<T> {
     /// The item stays behind the earlier ones of its group.
     pub(super) fn push(&mut self, group: Rc<str>, bytes: usize, item: T) {
-        let last = self.last_positions.get(&group).map_or(0, |last| last.tag);
-        let tag = last.max(self.virtual_time) + bytes as u64;
+        let last = self.last_positions.get(&group).map(|last| last.tag);
+        if bytes <= self.light_bytes_max
+            && self.light_bytes + bytes <= BACKLOG_BYTES_MIN
+            && last.is_none()
+            && self.deferred.as_ref().is_none_or(|it| it.group != group)
+        {
+            self.light_bytes += bytes;
+            return self.light.push(item);
+        }
+        let tag = last.unwrap_or(0).max(self.virtual_time) + bytes as u64;
         self.insert(tag, Entry { group, bytes, item });
     }
 
@@ -63,16 +92,29 @@ impl<T> FairQueue<T> {
 
     /// The next items, up to this many bytes, and at least one if there is any.
     pub(super) fn take(&mut self, bytes_max: usize) -> Vec<T> {
-        let mut taken = Vec::new();
-        let mut bytes = 0;
+        let mut taken = std::mem::take(&mut self.light);
+        let mut bytes = std::mem::take(&mut self.light_bytes);
+        let light_count = taken.len();
+        let has_backlog = self.bytes > BACKLOG_BYTES_MIN;
+        if has_backlog && light_count > 0 && !self.was_last_light {
+            self.was_last_light = true;
+            return taken;
+        }
+        let groups = self.last_positions.len() + usize::from(self.deferred.is_some());
+        self.light_bytes_max = match has_backlog {
+            true => self.bytes / groups / LIGHT_RATIO,
+            false => 0,
+        };
         while let Some(entry) = self.deferred.take().or_else(|| self.pop()) {
-            bytes += entry.bytes;
-            if !taken.is_empty() && bytes > bytes_max {
+            if taken.len() > light_count && bytes + entry.bytes > bytes_max {
                 self.deferred = Some(entry);
                 break;
             }
+            bytes += entry.bytes;
+            self.bytes -= entry.bytes;
             taken.push(entry.item);
         }
+        self.was_last_light = has_backlog && bytes <= BACKLOG_BYTES_MIN;
         taken
     }
 
@@ -91,6 +133,7 @@ impl<T> FairQueue<T> {
 
     fn insert(&mut self, tag: u64, entry: Entry<T>) {
         self.arrivals += 1;
+        self.bytes += entry.bytes;
         let position = Position {
             tag,
             arrival: self.arrivals,
@@ -118,6 +161,20 @@ mod tests {
                 assert!(queue.take(REQUEST_BYTES).contains(&-1));
             }
         }
+    }
+
+    #[test]
+    fn light_changes_get_every_second_request_to_themselves() {
+        let mut queue = FairQueue::default();
+        for number in 0..50 {
+            queue.push(number.to_string().into(), 100_000, number);
+        }
+        assert_eq!(queue.take(REQUEST_BYTES), [0, 1]);
+        queue.push("neighbour".into(), 200, -1);
+        queue.push("49".into(), 200, 50);
+        assert_eq!(queue.take(REQUEST_BYTES), [-1]);
+        queue.push("neighbour".into(), 200, -2);
+        assert_eq!(queue.take(REQUEST_BYTES), [-2, 2, 3]);
     }
 
     #[test]

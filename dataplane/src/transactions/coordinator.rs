@@ -9,8 +9,10 @@ mod expiry;
 mod loading;
 mod markers;
 mod timers;
+mod unpacking;
 
 use self::markers::Lanes;
+use self::unpacking::WAS_PACKED;
 use super::batches::Batches;
 use super::confirmation::Confirmation;
 use super::idle_ids::IdleIds;
@@ -51,6 +53,8 @@ const HELD_PER_ID_MAX: usize = 256;
 /// Requests with changes that are on their way to the controllers at once. More would make each one smaller, and a Raft entry costs
 /// about the same CPU time whatever its size.
 const REQUESTS_IN_FLIGHT_MAX: usize = 1;
+/// Records of unpacked ids that are being loaded at once.
+const LOADS_IN_FLIGHT_MAX: usize = 4;
 /// Ids in one page of a listing.
 const LISTED_MAX: usize = 256;
 /// The longest string of the non-flexible protocol versions.
@@ -97,6 +101,8 @@ pub(crate) struct Coordinator<I: Io> {
     /// At most one entry per id.
     changes: Batches<Rc<Slot>>,
     confirmations: Batches<Confirmation>,
+    /// The controllers have unpacked these ids, and their records are not loaded yet.
+    unpacked: Batches<Rc<Slot>>,
     lanes: Lanes,
     timers: RefCell<BTreeMap<Timer, Rc<Slot>>>,
     earlier_timer: Event,
@@ -151,6 +157,7 @@ impl<I: Io> Coordinator<I> {
             decisions: Cell::new(0),
             changes: Batches::new(REQUESTS_IN_FLIGHT_MAX),
             confirmations: Batches::new(1),
+            unpacked: Batches::new(LOADS_IN_FLIGHT_MAX),
             lanes: Lanes::default(),
             timers: RefCell::default(),
             earlier_timer: Event::default(),
@@ -205,7 +212,7 @@ impl<I: Io> Coordinator<I> {
                 )
                 .await
             }
-            CoordinatorRequest::Describe(id) => self.describe(&id),
+            CoordinatorRequest::Describe(id) => self.describe(&id, deadline).await,
             CoordinatorRequest::List { after } => self.list(after.as_deref(), |it| &it.slots),
             CoordinatorRequest::ListActive { after } => {
                 self.list(after.as_deref(), |it| &it.active)
@@ -235,7 +242,13 @@ impl<I: Io> Coordinator<I> {
                 )
             };
             if let Step::Propose(action @ TransactionAction::Init { .. }) = step {
-                let answer = self.commit_producer(&slot, action, deadline).await?;
+                let was_known = slot.state.borrow().record.is_some();
+                let answer = match self.commit_producer(&slot, action, deadline).await {
+                    Err(WAS_PACKED) if !was_known && slot.state.borrow().record.is_some() => {
+                        continue;
+                    }
+                    answer => answer?,
+                };
                 slot.connection.set(slot.connection.get().max(connection));
                 return Ok(answer);
             }
@@ -253,7 +266,7 @@ impl<I: Io> Coordinator<I> {
     ) -> CoordinatorAnswer {
         let (mut joined, mut is_confirmed) = (None, false);
         loop {
-            let slot = self.slot(&request.transactional_id)?;
+            let slot = (self.unpacked_slot(&request.transactional_id, deadline)).await?;
             note_connection(&slot, request.producer, connection.unwrap_or(0));
             let (step, open, is_settled, stays_open) = {
                 let state = slot.state.borrow();
@@ -342,7 +355,11 @@ impl<I: Io> Coordinator<I> {
         deadline: Instant,
     ) -> CoordinatorAnswer {
         loop {
-            let slot = self.settled_slot(id, deadline).await?;
+            let slot = self.unpacked_slot(id, deadline).await?;
+            if slot.state.borrow().pending.is_some() {
+                self.wait(&slot, deadline, UNKNOWN_OUTCOME).await?;
+                continue;
+            }
             note_connection(&slot, producer, connection);
             let unused_id = self.unused_id.get();
             let step = rules::end(
@@ -431,8 +448,11 @@ impl<I: Io> Coordinator<I> {
         Ok(())
     }
 
-    fn describe(&self, id: &str) -> CoordinatorAnswer {
-        let description = self.slot(id)?.state.borrow().describe(true);
+    async fn describe(self: &Rc<Self>, id: &str, deadline: Instant) -> CoordinatorAnswer {
+        let description = match self.unpacked_slot(id, deadline).await {
+            Err(ErrorCode::InvalidProducerIdMapping) => None,
+            slot => slot?.state.borrow().describe(true),
+        };
         match description {
             _ if !self.has_lease() => Err(ErrorCode::CoordinatorNotAvailable),
             Some(description) => Ok(CoordinatorResponse::Described(description)),

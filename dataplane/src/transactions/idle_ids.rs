@@ -1,14 +1,11 @@
 //! The idle transactional ids of one shard, and the choice of the next one to expire or evict. Pure.
 //!
 //! Evicting strictly by age would let an application that takes a new id for each transaction, as Flink does, displace every slower
-//! producer. So ids are queued by their name's prefix and by how often they were used, and the queue with the highest product of size
-//! and idle time gives up its oldest id.
+//! producer. So ids are queued by how often they were used, and the queue with the highest product of size and idle time gives up its
+//! oldest id.
 
 use control_api::transactions::record::TransactionRecord;
 use std::collections::BTreeMap;
-
-/// Prefixes are hashed to this many values, which bounds the cost of a choice.
-const PREFIX_BUCKETS: u32 = 32;
 
 /// An id's position among the idle ones.
 #[derive(Clone, Copy)]
@@ -17,8 +14,14 @@ pub(super) struct IdleKey {
     order: Order,
 }
 
-/// The prefix bucket, and whether the id had no transaction, one or several.
-type QueueKey = (u8, u8);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum QueueKey {
+    /// None, one or several.
+    Transactions(i32),
+    /// A transaction may be open on a loaded reservation, so such an id only expires.
+    Reserved,
+}
+
 /// Since when the id is idle, in milliseconds of the monotonic clock, and a unique number.
 type Order = (i64, u64);
 
@@ -45,8 +48,9 @@ impl<T> IdleIds<T> {
     }
 
     /// As [`TransactionRecord::bytes`] counts them.
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes
+    pub(super) fn evictable_bytes(&self) -> usize {
+        let reserved = self.queues.get(&QueueKey::Reserved);
+        self.bytes - reserved.map_or(0, |queue| queue.bytes)
     }
 
     pub(super) fn insert(&mut self, record: &TransactionRecord, since_ms: i64, id: T) -> IdleKey {
@@ -92,7 +96,8 @@ impl<T> IdleIds<T> {
             let excess = queue.bytes - queue.bytes / queue.ids.len();
             (excess as i128 * i128::from(idle_ms + 1), idle_ms)
         };
-        self.queues.values().max_by_key(cost)?.oldest()
+        let evictable = self.queues.range(..QueueKey::Reserved);
+        evictable.map(|(_, queue)| queue).max_by_key(cost)?.oldest()
     }
 }
 
@@ -103,11 +108,17 @@ impl<T> Queue<T> {
     }
 }
 
-/// The prefix ends at the first digit.
+impl IdleKey {
+    pub(super) fn since_ms(self) -> i64 {
+        self.order.0
+    }
+}
+
 fn queue_of(record: &TransactionRecord) -> QueueKey {
-    let prefix = record.id.as_bytes().split(u8::is_ascii_digit).next();
-    let bucket = crc32c::crc32c(prefix.unwrap_or_default()) % PREFIX_BUCKETS;
-    (bucket as u8, record.number.clamp(0, 2) as u8)
+    match record.reservation() {
+        Some(_) => QueueKey::Reserved,
+        None => QueueKey::Transactions(record.number.clamp(0, 2)),
+    }
 }
 
 #[cfg(test)]
@@ -139,21 +150,16 @@ mod tests {
             }
         }
         keys.into_values().for_each(|key| idle.remove(key));
-        assert_eq!((idle.bytes(), idle.oldest()), (0, None));
+        assert_eq!((idle.evictable_bytes(), idle.oldest()), (0, None));
         evicted
     }
 
     #[test]
     fn a_stream_of_single_use_ids_displaces_only_its_own_oldest() {
-        let others = [
-            ("billing-1", 1),
-            ("billing-2", 1),
-            ("sink-0", 7),
-            ("new", 0),
-        ];
+        let others = [("billing", 7), ("new", 0)];
         let others = others.map(|(id, number)| (id.to_owned(), number));
         let stream = (1..=1_000).map(|n| (format!("sink-{n}"), 1));
-        let oldest: Vec<_> = stream.clone().take(904).map(|(id, _)| id).collect();
+        let oldest: Vec<_> = stream.clone().take(902).map(|(id, _)| id).collect();
         assert_eq!(evicted(others.into_iter().chain(stream)), oldest);
     }
 

@@ -178,8 +178,12 @@ async fn run(
         levels: Levels::supported(),
         disk: Some(disk),
     };
+    let mut budgets = dataplane::limits::Budgets::default();
+    if control.borrow().has_small_budgets {
+        budgets.transactional_ids = 0;
+    }
     let shape = Shape {
-        budgets: Default::default(),
+        budgets,
         broker: options.id,
         data,
         shards: options.shards,

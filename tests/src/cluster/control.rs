@@ -33,6 +33,8 @@ const UNLIMITED_DISK: DiskUse = DiskUse {
     used: 0,
 };
 
+const SMALL_MEMORY_BYTES: usize = 2 << 20;
+
 const HANDLER_CONFIG: HandlerConfig = HandlerConfig {
     node: 1,
     session_timeout: Duration::from_millis(SESSION_MS),
@@ -94,6 +96,9 @@ pub struct ControlPlane {
     pub witness: Option<Witness>,
     /// Whether the balancer runs. Most tests place replicas themselves.
     pub balances: bool,
+    pub has_small_budgets: bool,
+    /// How often packed transactional ids were evicted.
+    pub evictions: u64,
 }
 
 impl Default for ControlPlane {
@@ -135,12 +140,24 @@ impl ControlPlane {
             registrations: Vec::new(),
             witness: None,
             balances: false,
+            has_small_budgets: false,
+            evictions: 0,
         };
         control.propose(&MetaCommand::Bootstrap {
             cluster_id: cluster_id.to_owned(),
             feature_level,
         });
         control
+    }
+
+    /// To be called before any broker starts.
+    pub fn shrink_budgets(&mut self) {
+        let config = HandlerConfig {
+            memory_bytes: SMALL_MEMORY_BYTES,
+            ..HANDLER_CONFIG
+        };
+        self.handlers = Rc::new(HandlerState::new(config).expect("the metrics are valid"));
+        self.has_small_budgets = true;
     }
 
     pub fn image(&self) -> &MetadataImage {
@@ -317,6 +334,7 @@ impl ControlPlane {
                 self.propose(&MetaCommand::FenceBroker(broker));
             }
         }
+        self.evictions += u64::from(backend::evict_ids(self, moment(now)));
         if self.balances {
             backend::balance(self, moment(now));
         }

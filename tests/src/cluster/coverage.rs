@@ -101,6 +101,9 @@ pub enum Effect {
     MirroredTopicRecopied,
     MirroredTopicPromoted,
     MovedBetweenShards,
+    LargestOwnerRefused,
+    OldCommitRepeated,
+    PackedIdEvicted,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

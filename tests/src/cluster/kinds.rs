@@ -40,9 +40,11 @@ pub enum Kind {
     Incident,
     /// Partitions move between the shards of their brokers.
     ShardMoves,
+    /// One principal keeps the controllers' budgets full, and idle transactional ids are packed.
+    SmallBudgets,
 }
 
-const NAMES: [(Kind, &str); 19] = [
+const NAMES: [(Kind, &str); 20] = [
     (Kind::Retention, "retention"),
     (Kind::Recycling, "recycling"),
     (Kind::DeleteRecords, "delete-records"),
@@ -62,6 +64,7 @@ const NAMES: [(Kind, &str); 19] = [
     (Kind::Mirror, "mirror"),
     (Kind::Incident, "incident"),
     (Kind::ShardMoves, "shard-moves"),
+    (Kind::SmallBudgets, "small-budgets"),
 ];
 
 /// Recycling takes megabytes of records, so fewer seeds draw it.
@@ -73,6 +76,7 @@ const BALANCING_ONE_IN: u64 = 3;
 const TIERING_ONE_IN: u64 = 4;
 const SHARES_ONE_IN: u64 = 3;
 const INCIDENT_ONE_IN: u64 = 4;
+const SMALL_BUDGETS_ONE_IN: u64 = 4;
 /// It doubles the brokers.
 const MIRROR_ONE_IN: u64 = 10;
 
@@ -138,6 +142,7 @@ impl Kinds {
             Kind::Shares => random.below(SHARES_ONE_IN) == 0,
             Kind::Mirror => random.below(MIRROR_ONE_IN) == 0,
             Kind::Incident => random.below(INCIDENT_ONE_IN) == 0,
+            Kind::SmallBudgets => random.below(SMALL_BUDGETS_ONE_IN) == 0,
             _ => random.coin(),
         };
         Kinds::of(&self.iter().filter(is_drawn).collect::<Vec<_>>())

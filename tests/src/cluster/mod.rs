@@ -48,6 +48,7 @@ pub mod run;
 mod scenarios;
 pub mod shard_moves;
 pub mod share;
+mod small_budgets;
 pub mod stored;
 pub mod transactional;
 pub mod troubles;

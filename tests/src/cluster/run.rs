@@ -24,7 +24,9 @@ use super::mirror::Destination;
 use super::shard_moves::ShardMoves;
 use super::troubles::Troubles;
 use super::workload::{self, Habits, Work, look_through};
-use super::{Cluster, incident, keyed, logged_effects, operator, share, stored, transactional};
+use super::{
+    Cluster, incident, keyed, logged_effects, operator, share, small_budgets, stored, transactional,
+};
 use crate::sim::{CrashKind, FaultPlan, SimOptions};
 
 const PRODUCERS_MAX: u64 = 5;
@@ -104,13 +106,11 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
         staged_ms_max: STAGED_MS_MAX >> (seed / 11 % 4),
     });
     let is_tiered = kinds.has(Kind::Tiering);
-    let mut cluster = Cluster::with_store(
-        ControlPlane::new(),
-        options,
-        (brokers, shards),
-        journal,
-        is_tiered,
-    );
+    let mut control = ControlPlane::new();
+    if kinds.has(Kind::SmallBudgets) {
+        control.shrink_budgets();
+    }
+    let mut cluster = Cluster::with_store(control, options, (brokers, shards), journal, is_tiered);
     cluster.bucket.iter().for_each(|it| it.is_faulty.set(true));
     cluster.control.borrow_mut().loses_one_in = LOSES_ONE_IN;
     if cluster.clients.random_u64().is_multiple_of(2) {
@@ -154,6 +154,9 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     if kinds.has(Kind::Shares) {
         share::workload::start(&cluster, &work);
     }
+    if kinds.has(Kind::SmallBudgets) {
+        small_budgets::start(&cluster, &work, kinds.has(Kind::Transactions));
+    }
     if kinds.has(Kind::Recycling) {
         cluster.pass(RECYCLING_WARM_UP_MS);
     }
@@ -194,6 +197,8 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     }
     let moved = shard_moves.map_or(0, |it| it.count());
     cluster.coverage.add(Effect::MovedBetweenShards, moved);
+    let evictions = cluster.control.borrow().evictions;
+    cluster.coverage.add(Effect::PackedIdEvicted, evictions);
     troubles.end_all(&cluster);
     mirror.iter_mut().for_each(Destination::end_troubles);
     recover(&mut cluster, &work, &mut troubles);

@@ -67,6 +67,16 @@ fn transactions_are_atomic_in_compacted_topics() {
 }
 
 #[test]
+fn a_principal_that_fills_the_budgets_disturbs_no_transaction() {
+    let expected = [
+        Effect::LargestOwnerRefused,
+        Effect::PackedIdEvicted,
+        Effect::OldCommitRepeated,
+    ];
+    sweep(3, 3, |_| TRANSACTIONS.with(Kind::SmallBudgets), &expected);
+}
+
+#[test]
 fn one_seed_is_one_run() {
     let history = || run_with(1, Length::Steps(8), 3, TRANSACTIONS);
     assert_eq!(history(), history());

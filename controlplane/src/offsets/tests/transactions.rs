@@ -10,6 +10,7 @@ use control_api::ids::TopicId;
 use control_api::image::{COORDINATOR_SHARDS, coordinator_shard};
 use control_api::level::Level;
 use control_api::message::{ControlError, OffsetSelection, Response};
+use control_api::transactions::packing::{self, UNKNOWN_ID, UNPACKED};
 use control_api::transactions::record::{
     Ending, TransactionAction, TransactionChange, TransactionRecord,
 };
@@ -418,4 +419,49 @@ fn a_repeated_deletion_spares_the_offsets_of_a_recreated_group() {
     cluster.group(commit(2)).unwrap();
     assert_eq!(cluster.apply(&deletion), Err(ControlError::FencedCommit));
     assert_eq!(cluster.committed(), [(0, 2)]);
+}
+
+#[test]
+fn a_packed_id_comes_back_whole_whichever_changes_are_repeated_or_late() {
+    let mut cluster = Cluster::open();
+    let raise = OffsetsCommand::RaiseFeatureLevel(Level::PACKED_IDS);
+    cluster.apply(&raise).unwrap();
+    let record = |cluster: &Cluster| {
+        let found = cluster.state.transactions().find(|it| it.id == "idle");
+        found.map(|it| (it.producer, it.updated_ms))
+    };
+    assert_eq!(
+        cluster.change("idle", TransactionAction::Finish),
+        Err(UNKNOWN_ID)
+    );
+    let mut earlier = vec![cluster.command("idle", init(Producer { id: 8, epoch: 5 }))];
+    cluster.apply(&earlier[0]).unwrap();
+    let expected = record(&cluster);
+    for first in [
+        init(Producer { id: 9, epoch: 0 }),
+        TransactionAction::Finish,
+    ] {
+        let mut pack = cluster.command("idle", TransactionAction::Expire);
+        if let OffsetsCommand::ChangeTransactions(changes) = &mut pack {
+            packing::pack(&mut changes[0]);
+        }
+        assert_eq!(
+            [cluster.apply(&pack), cluster.apply(&pack)],
+            [Ok(()), Ok(())]
+        );
+        for late in &earlier {
+            assert_eq!(cluster.apply(late), FENCED);
+        }
+        assert_eq!(record(&cluster), None);
+        let repeated = match first {
+            TransactionAction::Finish => Ok(()),
+            _ => Err(UNPACKED),
+        };
+        let unpack = cluster.command("idle", first);
+        assert_eq!(cluster.apply(&unpack), Err(UNPACKED));
+        assert_eq!(cluster.apply(&unpack), repeated);
+        assert_eq!(cluster.apply(&pack), FENCED);
+        assert_eq!(record(&cluster), expected);
+        earlier.push(unpack);
+    }
 }

@@ -431,7 +431,7 @@ impl RosterGroup {
     }
 
     fn watch_expiry(&mut self, now: Instant) {
-        if self.is_empty() && self.kind() == RosterKind::Streams {
+        if self.is_empty() {
             self.verify_at = self.verify_at.min(now.after_ms(VERIFY_INTERVAL_MS));
         }
     }

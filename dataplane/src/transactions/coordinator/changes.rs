@@ -9,6 +9,7 @@ use crate::transactions::slot::{Outcome, Pending, Slot, millis};
 use control_api::calls::{Call, ChangeTransactions, ClaimCoordinators, Results};
 use control_api::groups::Authority;
 use control_api::message::ControlError;
+use control_api::transactions::packing::{UNKNOWN_ID, UNPACKED};
 use control_api::transactions::record::{
     Ending, PARTITION_BYTES, TransactionAction, TransactionChange,
 };
@@ -166,7 +167,9 @@ impl<I: Io> Coordinator<I> {
             }
             result => result,
         };
-        if let Err(error) = &result {
+        if let Err(error) = &result
+            && !matches!(*error, UNPACKED | UNKNOWN_ID)
+        {
             self.report_failure("change", error);
         }
         match result {
@@ -176,6 +179,14 @@ impl<I: Io> Coordinator<I> {
                 | ControlError::UnsupportedVersion,
             ) => return Some(sent),
             _ if slot.is_dropped.get() => {}
+            Err(UNPACKED) if !is_known => self.load_unpacked(slot.clone()),
+            // An earlier copy has unpacked the id.
+            Ok(()) if !is_known && sent.change.action == TransactionAction::Finish => {
+                self.load_unpacked(slot.clone());
+            }
+            Err(UNKNOWN_ID) if !is_known => {
+                self.complete(&slot, Err(ErrorCode::InvalidProducerIdMapping));
+            }
             Ok(()) => self.apply(&slot, &sent.change),
             // This is definite: the controllers also refuse delayed copies of a change that hit a limit.
             Err(ControlError::LimitReached(_)) => {
@@ -219,7 +230,7 @@ impl<I: Io> Coordinator<I> {
         }
     }
 
-    fn complete(&self, slot: &Rc<Slot>, result: Result<i32, ErrorCode>) {
+    pub(super) fn complete(&self, slot: &Rc<Slot>, result: Result<i32, ErrorCode>) {
         let pending = slot.state.borrow_mut().pending.take();
         if let Some(pending) = pending {
             pending.outcome.set(Some(result));

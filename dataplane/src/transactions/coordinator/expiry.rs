@@ -1,17 +1,21 @@
-//! Removes idle ids: after `transactional.id.expiration.ms`, and earlier when they exceed their budget.
+//! Removes idle ids after `transactional.id.expiration.ms`. Those beyond the budget leave the memory
+//! earlier: the controllers pack them, or below feature level 11 forget them.
 
 use super::Coordinator;
 use crate::io::{Instant, Io};
 use crate::task::pace::Pace;
 use crate::task::select;
-use crate::transactions::slot::{Slot, millis};
+use crate::transactions::slot::{Outcome, Slot, millis};
 use control_api::image::COORDINATOR_SHARDS;
+use control_api::transactions::packing;
 use control_api::transactions::record::TransactionAction;
 use process_support::printable::Printable;
 use std::rc::Rc;
 
 /// Removals share a queue with producers' changes, so a backlog is removed in rounds of this size.
 const BACKLOG_PER_ROUND: usize = 256;
+/// Packing loses nothing, so fewer ids need the full records that the controllers have too.
+const BUDGET_PER_UNPACKED_BYTE: usize = 4;
 
 impl<I: Io> Coordinator<I> {
     pub(super) async fn remove_idle_ids(self: &Rc<Self>) {
@@ -23,7 +27,7 @@ impl<I: Io> Coordinator<I> {
                 let Some(slot) = self.next_expired().or_else(|| self.next_evicted()) else {
                     break;
                 };
-                last = Some((self.propose(&slot, TransactionAction::Expire), slot));
+                last = Some((self.remove(&slot), slot));
                 pace.step().await;
             }
             if let Some((outcome, slot)) = last {
@@ -80,30 +84,48 @@ impl<I: Io> Coordinator<I> {
     fn next_expired(&self) -> Option<Rc<Slot>> {
         let now = self.io.now();
         let (_, slot) = self.next_expiration().filter(|(at, _)| *at <= now)?;
-        self.metrics().expired.inc();
         Some(slot)
     }
 
     fn next_evicted(&self) -> Option<Rc<Slot>> {
         let idle = self.idle.borrow();
-        let shards = self.owned_count.get();
-        let share = self.config.get().idle_bytes_max * shards / COORDINATOR_SHARDS as usize;
-        let memory = self.memory_budget;
-        if idle.bytes() <= share.min(memory) {
+        let packs = self.packs_ids();
+        let mut configured = self.config.get().idle_bytes_max;
+        if packs {
+            configured /= BUDGET_PER_UNPACKED_BYTE;
+        }
+        let share = configured * self.owned_count.get() / COORDINATOR_SHARDS as usize;
+        if idle.evictable_bytes() <= share.min(self.memory_budget) {
             return None;
         }
+        let (_, slot) = idle.victim(millis(self.io.now()))?;
+        // A request that has just unpacked the id must get its turn.
+        (slot.held.get() == 0).then(|| slot.clone())
+    }
+
+    fn remove(self: &Rc<Self>, slot: &Rc<Slot>) -> Outcome {
         let now = self.io.now();
-        let (since_ms, slot) = idle.victim(millis(now))?;
-        self.metrics().evicted.inc();
-        if let Some(suppressed) = self.eviction_log.allow(now) {
-            tracing::info!(
-                transactional_id = %Printable(&slot.id),
-                idle_ms = millis(now) - since_ms,
-                limit = if memory < share { "--memory" } else { "transactional.id.idle.max.bytes" },
-                suppressed,
-                "evicting an idle transactional id before it expires"
-            );
+        let key = slot.idle.get().expect("only idle ids are removed");
+        let idle_ms = millis(now) - key.since_ms();
+        let outcome = self.propose(slot, TransactionAction::Expire);
+        if idle_ms >= self.config.get().id_expiration_ms {
+            self.metrics().expired.inc();
+        } else if self.packs_ids() {
+            let mut state = slot.state.borrow_mut();
+            let pending = state.pending.as_mut().expect("it was just proposed");
+            assert!(!pending.is_sent);
+            packing::pack(&mut pending.change);
+        } else {
+            self.metrics().evicted.inc();
+            if let Some(suppressed) = self.eviction_log.allow(now) {
+                tracing::info!(
+                    transactional_id = %Printable(&slot.id),
+                    idle_ms,
+                    suppressed,
+                    "evicting an idle transactional id before it expires; feature level 11 keeps it"
+                );
+            }
         }
-        Some(slot.clone())
+        outcome
     }
 }

@@ -14,7 +14,9 @@ use control_api::level::{Level, Levels};
 use control_api::message::{
     ControlError, QuorumChange, QuorumMember, QuorumStatus, RaftGroupStatus, Response,
 };
-use controlplane::command::{Command, ExtraMetaCommand, MetaCommand, OffsetsCommand, proposed};
+use controlplane::command::{
+    Command, ExtraMetaCommand, ExtraOffsetsCommand, MetaCommand, OffsetsCommand, proposed,
+};
 use controlplane::handlers::{Backend, HandlerState, Handlers, RaftGroup};
 use controlplane::meta::MetaState;
 use controlplane::offsets::OffsetsState;
@@ -30,6 +32,16 @@ pub(super) fn dispatch(control: &mut ControlPlane, request: Request, now: Durati
 
 pub(super) fn balance(control: &mut ControlPlane, now: Duration) {
     complete(handlers(control, now).balance()).expect("this controller leads");
+}
+
+/// Returns whether there were too many.
+pub(super) fn evict_ids(control: &mut ControlPlane, now: Duration) -> bool {
+    let handlers = handlers(control, now);
+    let has_too_many = handlers.has_too_many_ids();
+    if has_too_many {
+        complete(handlers.prune_ids(i64::MIN)).expect("this controller leads");
+    }
+    has_too_many
 }
 
 fn handlers(control: &mut ControlPlane, now: Duration) -> Handlers<SimBackend<'_>> {
@@ -106,6 +118,14 @@ impl Backend for SimBackend<'_> {
         let command = logged(command, self.offsets(OffsetsState::feature_level))?;
         tracing::debug!(?command, "applying");
         Ok(self.control.borrow_mut().offsets.apply(&command))
+    }
+
+    async fn propose_extra_offsets(
+        &self,
+        command: &ExtraOffsetsCommand,
+    ) -> Result<Response, ControlError> {
+        let command = logged(command, self.offsets(OffsetsState::feature_level))?;
+        Ok(self.control.borrow_mut().offsets.apply_extra(&command))
     }
 
     /// Both groups report the log of `meta`, because `offsets` has none here.

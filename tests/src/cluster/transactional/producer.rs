@@ -409,7 +409,7 @@ impl Instance {
         replies
     }
 
-    fn is_sole(&self) -> bool {
+    pub fn is_sole(&self) -> bool {
         self.fencing.get() == Fencing::No && !self.has_stray_init
     }
 

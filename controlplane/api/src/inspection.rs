@@ -1,0 +1,61 @@
+//! Questions that any controller answers from its own state. They need feature level 11.
+//!
+//! `Request` and `Response` are released and cannot grow, so these have a frame kind of their own.
+
+use rkyv::{Archive, Deserialize, Serialize};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Inspection {
+    Disk,
+    Owners,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub enum Inspected {
+    Disk(DiskState),
+    /// The largest first.
+    Owners(Vec<StateOwner>),
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DiskState {
+    pub available_bytes: u64,
+    pub reserve_bytes: u64,
+    /// The controller runs on its reserve.
+    pub is_full: bool,
+    /// The reserve is used up, and a Raft log waits for space.
+    pub is_blocked: bool,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StateOwner {
+    /// Principal, group or transactional id.
+    pub kind: String,
+    /// A client's text.
+    pub name: String,
+    pub bytes: u64,
+    pub groups: u64,
+    pub offsets: u64,
+    pub share_partitions: u64,
+    pub transactional_ids: u64,
+    /// The limit that leaves it little or no room.
+    pub reached_limit: Option<String>,
+}
+
+crate::formats! {
+    enum Inspection {
+        1 Disk,
+        2 Owners,
+    }
+}
+
+crate::formats! {
+    enum Inspected {
+        1 Disk(DiskState),
+        2 Owners(Vec<StateOwner>),
+    }
+}

@@ -1,0 +1,38 @@
+//! What `status` says about the controllers' own disks.
+
+use super::answers::{Answers, TIME_MAX};
+use control_api::client::ControlClient;
+use control_api::inspection::{Inspected, Inspection};
+use control_api::level::Level;
+use futures::future::join_all;
+
+#[derive(Default)]
+pub(super) struct DiskFindings {
+    pub(super) problems: Vec<String>,
+    pub(super) warnings: Vec<String>,
+}
+
+pub(super) async fn find(client: &ControlClient, answers: &Answers) -> DiskFindings {
+    let asking = answers.iter().map(async |(address, answer)| {
+        let status = answer.as_ref().ok();
+        let status = status.filter(|it| it.levels.contain(Level::INSPECTIONS))?;
+        match client.inspect(address, Inspection::Disk, TIME_MAX).await {
+            Ok(Inspected::Disk(disk)) => Some((status.node, disk)),
+            _ => None,
+        }
+    });
+    let mut findings = DiskFindings::default();
+    for (node, disk) in join_all(asking).await.into_iter().flatten() {
+        if disk.is_blocked {
+            findings.problems.push(format!(
+                "disk full: controller {node} has used up its reserve, and waits for space"
+            ));
+        } else if disk.is_full {
+            findings.warnings.push(format!(
+                "disk full: controller {node} runs on its reserve, of which {} MiB are left",
+                disk.reserve_bytes >> 20
+            ));
+        }
+    }
+    findings
+}

@@ -1,0 +1,95 @@
+//! Gets back the ids that the controllers keep packed ([`packing`]).
+//!
+//! An id that is not in memory may be packed or unknown. Its first change tells which. After the
+//! controllers have unpacked it, that change stays in flight until the record is loaded.
+
+use super::{Coordinator, UNKNOWN_OUTCOME};
+use crate::io::{Instant, Io};
+use crate::transactions::slot::{Slot, State};
+use control_api::level::Level;
+use control_api::transactions::packing;
+use control_api::transactions::record::{TransactionAction, TransactionRecord};
+use std::rc::Rc;
+use wire::ErrorCode;
+
+/// The outcome of a change that has unpacked its id instead. Its request starts again.
+pub(super) const WAS_PACKED: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
+
+impl<I: Io> Coordinator<I> {
+    pub(super) fn packs_ids(&self) -> bool {
+        (self.metadata).with_image(|image| image.feature_level >= Level::PACKED_IDS)
+    }
+
+    /// The slot with its record. It has none only if no id can be packed.
+    pub(super) async fn unpacked_slot(
+        self: &Rc<Self>,
+        id: &str,
+        deadline: Instant,
+    ) -> Result<Rc<Slot>, ErrorCode> {
+        loop {
+            let slot = self.slot(id)?;
+            if slot.state.borrow().record.is_some() || !self.packs_ids() {
+                return Ok(slot);
+            }
+            if slot.state.borrow().pending.is_some() {
+                self.wait(&slot, deadline, UNKNOWN_OUTCOME).await?;
+                continue;
+            }
+            // Checked first, so that requests for unknown ids cannot queue changes without a bound.
+            drop(self.hold(&slot)?);
+            let outcome = self.propose(&slot, TransactionAction::Finish);
+            match self.outcome(&slot, &outcome, deadline).await {
+                Err(WAS_PACKED) if slot.state.borrow().record.is_some() => {}
+                result => return Err(result.err().unwrap_or(UNKNOWN_OUTCOME)),
+            }
+        }
+    }
+
+    pub(super) fn load_unpacked(self: &Rc<Self>, slot: Rc<Slot>) {
+        if self.unpacked.push(slot) {
+            self.io.spawn(self.clone().load_records_of_unpacked());
+        }
+    }
+
+    async fn load_records_of_unpacked(self: Rc<Self>) {
+        while let Some(slots) = self.unpacked.take(1, |_| 1) {
+            if self.unpacked.needs_sender() {
+                self.io.spawn(self.clone().load_records_of_unpacked());
+            }
+            for slot in slots {
+                self.load_record(&slot).await;
+            }
+        }
+    }
+
+    async fn load_record(&self, slot: &Rc<Slot>) {
+        let mut failures = 0;
+        while !slot.is_dropped.get() {
+            let call = packing::load_one(&slot.id);
+            match self.peers.call_controller(call).await {
+                Ok(_) if slot.is_dropped.get() => {}
+                Ok(mut page) => return self.adopt(slot, page.records.pop()),
+                Err(error) => {
+                    self.report_failure("load", &error);
+                    self.back_off(failures).await;
+                    failures = failures.saturating_add(1);
+                }
+            }
+        }
+    }
+
+    fn adopt(&self, slot: &Rc<Slot>, record: Option<TransactionRecord>) {
+        let mut state = slot.state.borrow_mut();
+        let by = state.pending.as_ref().map(|pending| pending.change.by);
+        // Any other record is from a later coordinator.
+        let Some(record) = record.filter(|record| Some(record.by) == by) else {
+            drop(state);
+            return self.unload(slot.claim.shard);
+        };
+        let pending = state.pending.take();
+        *state = State::loaded(record, self.io.now(), self.io.wall_clock_ms());
+        state.pending = pending;
+        drop(state);
+        self.complete(slot, Err(WAS_PACKED));
+    }
+}
