@@ -70,6 +70,8 @@ pub(crate) async fn serve(node: Arc<Node>, listener: TcpListener, connections_ma
         tokio::select! {
             accepted = listener.accept(), if strangers.len() < strangers_max => match accepted {
                 Ok((stream, peer)) => {
+                    // A handle keeps the memory of its task.
+                    oldest.retain(|stranger: &AbortHandle| !stranger.is_finished());
                     oldest.push_back(strangers.spawn(introduce(node.clone(), stream, peer)));
                     if strangers.len() == strangers_max {
                         put_out_the_oldest(&mut oldest);
@@ -119,7 +121,6 @@ pub(crate) async fn serve(node: Arc<Node>, listener: TcpListener, connections_ma
 
 /// Puts out the stranger that has had the longest time. Its descriptor is free, and another may come, once it was joined.
 fn put_out_the_oldest(oldest: &mut VecDeque<AbortHandle>) {
-    oldest.retain(|stranger| !stranger.is_finished());
     if let Some(stranger) = oldest.pop_front() {
         stranger.abort();
     }

@@ -31,6 +31,8 @@ const BALANCE_PAUSE_MIN: Duration = Duration::from_millis(250);
 const BALANCE_PAUSE_MAX: Duration = Duration::from_secs(10);
 const SNAPSHOT_LOOK: Duration = Duration::from_millis(200);
 const PRUNING_LOOK: Duration = Duration::from_millis(500);
+/// No packed id expires this soon after a start, when the wall clock may still be wrong.
+const CLOCK_GRACE: Duration = Duration::from_secs(600);
 const RESERVE_LOOK: Duration = Duration::from_secs(1);
 const RESERVED_LOG_BYTES_MAX: u64 = 256 << 20;
 const CLEAR_UP_LOOK: Duration = Duration::from_secs(2);
@@ -281,11 +283,16 @@ pub(crate) async fn prune_ids(node: Arc<Node>) {
             continue;
         }
         let expiration_ms = handlers.id_expiration_ms();
-        let interval = expiry_interval(Duration::from_millis(expiration_ms.unsigned_abs()));
+        let expiration = Duration::from_millis(expiration_ms.unsigned_abs());
+        let interval = expiry_interval(expiration);
         if handlers.has_too_many_ids() || node.now() >= last_scan + interval {
             let now_ms = i64::try_from(wall_clock_ms()).unwrap_or(i64::MAX);
+            let expired_before_ms = match node.now() >= expiration.min(CLOCK_GRACE) {
+                true => now_ms - expiration_ms,
+                false => i64::MIN,
+            };
             // What fails now is found again by the next scan.
-            let _ = handlers.prune_ids(now_ms - expiration_ms).await;
+            let _ = handlers.prune_ids(expired_before_ms).await;
             last_scan = node.now();
         }
     }

@@ -2,6 +2,7 @@
 
 import json
 import secrets
+import socket
 import subprocess
 
 import confluent_kafka
@@ -114,3 +115,16 @@ def test_a_controller_whose_memory_was_lowered_warns_and_keeps_applications_runn
         wait_until(lambda: "too many committed offsets" in secured.log("controller"), "the warning")
         assert [commit(hog, group, topic) for group in ("run-0", "new")] == [0, POLICY_VIOLATION]
     run_transaction(secured, "billing", topic)
+
+
+def test_closed_connections_leave_no_memory_in_a_controller(secured):
+    def connect(count):
+        for _ in range(count):
+            with socket.create_connection(("127.0.0.1", int(secured.controller_addresses()[0].rsplit(":", 1)[1]))) as connection:
+                connection.shutdown(socket.SHUT_WR)
+                while connection.recv(1024):
+                    pass
+        return secured.resident_bytes("controller")
+
+    before = connect(500)
+    assert connect(3_000) - before < 4 << 20

@@ -110,3 +110,17 @@ def test_the_longest_timeout_can_be_raised(cluster, producer):
     set_default(cluster, "transaction.max.timeout.ms", "3600000")
     wait_until(lambda: init(producer, "flink", 3_600_000) == NONE, "the new maximum")
     assert init(producer, "flink", 3_600_001) == INVALID_TRANSACTION_TIMEOUT
+
+
+def test_requests_for_unknown_ids_write_nothing(cluster, producer):
+    def log_index():
+        return re.findall(r'millrace_raft_last_log_index{group="offsets"} (\d+)', cluster.http("controller", 1, "/metrics"))[0]
+
+    before = int(log_index())
+    names = [f"unknown-{number}" for number in range(100)]
+    states = producer.connection.exchange("DescribeTransactions", 0, {"transactional_ids": names})["transaction_states"]
+    assert {it["error_code"] for it in states} == {TRANSACTIONAL_ID_NOT_FOUND}
+    ends = [producer.connection.exchange("EndTxn", 3, {**producer.identity, "transactional_id": it}) for it in names]
+    assert {it["error_code"] for it in ends} == {INVALID_PRODUCER_ID_MAPPING}
+    # The coordinators may still be claiming their shards.
+    assert int(log_index()) < before + 10

@@ -26,7 +26,7 @@ pub struct DiskState {
     pub reserve_bytes: u64,
     /// The controller runs on its reserve.
     pub is_full: bool,
-    /// The reserve is used up, and a Raft log waits for space.
+    /// The reserve is not enough, and a Raft group waits for space.
     pub is_blocked: bool,
 }
 

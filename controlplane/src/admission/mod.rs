@@ -152,7 +152,7 @@ impl<'a> Admission<'a> {
 /// The memory that a controller should have for this state.
 pub(crate) fn memory_bytes(state: &OffsetsState) -> usize {
     let usage = state.usage();
-    (usage.lasting_bytes() + usage.id_bytes) * MEMORY_PER_LASTING_BYTE
+    (usage.lasting_bytes() + usage.id_bytes + usage.packed_bytes) * MEMORY_PER_LASTING_BYTE
 }
 
 /// Whether a new owner may start a group with ten offsets.

@@ -16,7 +16,7 @@ pub enum ExtraOffsetsCommand {
 /// Which packed transactional ids to remove.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct IdPruning {
-    /// An id of each block to look through.
+    /// For each block to look through, a prefix of its first id that sorts after the block before.
     pub(crate) blocks: Vec<Vec<u8>>,
     pub(crate) expired_before_ms: i64,
     /// By owner.
@@ -26,6 +26,8 @@ pub struct IdPruning {
 /// An owner's ids are evicted in this order.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct IdRank {
+    /// One less for each doubling of its length.
+    pub(crate) shortness: u32,
     /// It had more than one transaction.
     pub(crate) is_reused: bool,
     pub(crate) updated_ms: i64,

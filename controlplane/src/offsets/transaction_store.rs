@@ -62,8 +62,9 @@ impl TransactionStore {
     }
 
     pub(crate) fn page_of_one(&self, id: &str) -> TransactionPage {
+        let packed = || Some(self.packed.get(id)?.record);
         TransactionPage {
-            records: Vec::from_iter(self.records.get(id).cloned()),
+            records: Vec::from_iter(self.records.get(id).cloned().or_else(packed)),
             is_last: true,
         }
     }

@@ -326,10 +326,11 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for Applier<M> {
         let mut pauses = pauses();
         loop {
             let (snapshots, saved, bytes) = (snapshots.clone(), meta.clone(), bytes.clone());
-            match blocking(move || snapshots.save(level, &saved, &bytes)).await {
-                Ok(()) => break,
-                Err(error) => self.shared.snapshot_failed("install", &error),
-            }
+            let Err(error) = blocking(move || snapshots.save(level, &saved, &bytes)).await else {
+                break;
+            };
+            self.shared.snapshot_failed("install", &error);
+            let _waiting = self.snapshots.wait_for_space(&error);
             sleep(pauses.next().unwrap_or(RETRY_PAUSE_MAX)).await;
         }
         self.shared.install(installed, meta);

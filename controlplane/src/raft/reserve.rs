@@ -32,13 +32,13 @@ pub(crate) struct Reserve {
     moving: Mutex<()>,
     state: Mutex<DiskState>,
     is_supported: AtomicBool,
-    waiting_logs: AtomicUsize,
+    waiters: AtomicUsize,
     is_stopping: AtomicBool,
     /// A snapshot that is due must not wait then.
     pub(crate) released: Notify,
 }
 
-/// Counts a log that waits for space, until it is dropped.
+/// Counts a log or a snapshot that waits for space, until it is dropped.
 pub(super) struct Waiting<'a>(&'a Reserve);
 
 impl Reserve {
@@ -48,7 +48,7 @@ impl Reserve {
             moving: Mutex::default(),
             state: Mutex::default(),
             is_supported: AtomicBool::new(true),
-            waiting_logs: AtomicUsize::new(0),
+            waiters: AtomicUsize::new(0),
             is_stopping: AtomicBool::new(false),
             released: Notify::new(),
         }
@@ -57,7 +57,7 @@ impl Reserve {
     /// As of the last [`Reserve::restore`].
     pub(crate) fn state(&self) -> DiskState {
         let mut state = *lock(&self.state);
-        state.is_blocked = self.waiting_logs.load(Ordering::Relaxed) > 0;
+        state.is_blocked = self.waiters.load(Ordering::Relaxed) > 0;
         state.is_full |= state.is_blocked;
         state
     }
@@ -113,14 +113,13 @@ impl Reserve {
             Err(Errno::OPNOTSUPP) => Ok(()),
             result => result.map_err(io::Error::from),
         };
-        match attempt() {
-            Err(error) if is_out_of_space(&error) => {}
-            result => return result,
+        let wanted = bytes.saturating_sub(allocated_bytes(file)?) + HEADROOM_BYTES / 2;
+        if self.available_bytes()? >= wanted && attempt().is_ok() {
+            return Ok(());
         }
         let _moving = lock(&self.moving);
         loop {
-            let missing = bytes.saturating_sub(allocated_bytes(file)?);
-            let has_released = self.release(missing.saturating_sub(self.available_bytes()?))?;
+            let has_released = self.release(wanted.saturating_sub(self.available_bytes()?))?;
             match attempt() {
                 Err(error) if is_out_of_space(&error) && has_released => {}
                 result => return result,
@@ -138,7 +137,7 @@ impl Reserve {
     }
 
     pub(super) fn wait(&self) -> Waiting<'_> {
-        self.waiting_logs.fetch_add(1, Ordering::Relaxed);
+        self.waiters.fetch_add(1, Ordering::Relaxed);
         Waiting(self)
     }
 
@@ -208,7 +207,7 @@ impl Reserve {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        self.0.waiting_logs.fetch_sub(1, Ordering::Relaxed);
+        self.0.waiters.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

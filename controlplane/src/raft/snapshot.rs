@@ -7,7 +7,7 @@
 //! Integers are little-endian; the checksum covers what `length` counts. A new snapshot is written beside the old one,
 //! flushed, and renamed over it, so a crash leaves one or the other.
 
-use super::reserve::Reserve;
+use super::reserve::{Reserve, Waiting, is_out_of_space};
 use super::types::SnapshotMeta;
 use super::wire::WireSnapshotMeta;
 use crate::clock::since_1970_ms;
@@ -113,6 +113,12 @@ impl SnapshotStore {
         File::open(&self.directory)?.sync_all()?;
         *saved = index;
         Ok(())
+    }
+
+    /// Reports the controller as blocked, if a save has failed for lack of space.
+    pub(super) fn wait_for_space(&self, error: &io::Error) -> Option<Waiting<'_>> {
+        let reserve = self.reserve.as_ref().filter(|_| is_out_of_space(error));
+        reserve.map(|reserve| reserve.wait())
     }
 
     /// When the file was written, milliseconds since 1970.

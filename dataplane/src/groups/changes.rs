@@ -6,7 +6,8 @@
 //! A group's changes arrive in the order in which they were decided. Groups share a request fairly.
 
 use super::fair_queue::FairQueue;
-use crate::io::Io;
+use super::request_size::RequestSize;
+use crate::io::{Instant, Io};
 use crate::messages::group::{Change, Commit};
 use crate::shard::peers::Peers;
 use control_api::calls::{ChangeGroups, CommitOffsets, DeleteGroups, DeleteOffsets};
@@ -16,9 +17,6 @@ use control_api::transactions::StagedOffsets;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-/// A request that has so many bytes takes no further change. One change may be longer.
-const REQUEST_BYTES_MAX: usize = 256 * 1024;
-
 /// Is told what became of a change.
 type Then = Box<dyn FnOnce(Result<(), ControlError>)>;
 
@@ -26,6 +24,7 @@ type Then = Box<dyn FnOnce(Result<(), ControlError>)>;
 pub(super) struct Changes {
     waiting: RefCell<FairQueue<(GroupChange, Then)>>,
     is_asking: Cell<bool>,
+    size: Cell<RequestSize>,
 }
 
 impl Changes {
@@ -39,18 +38,23 @@ impl Changes {
     ) {
         self.push(change, Box::new(then));
         if !self.is_asking.replace(true) {
-            io.spawn(self.clone().ask(peers.clone()));
+            io.spawn(self.clone().ask(io.clone(), peers.clone()));
         }
     }
 
-    async fn ask<I: Io>(self: Rc<Self>, peers: Rc<Peers<I>>) {
+    async fn ask<I: Io>(self: Rc<Self>, io: I, peers: Rc<Peers<I>>) {
         loop {
-            let (changes, waiting) = self.next();
+            let sent = io.now();
+            let is_light = self.waiting.borrow().is_next_light();
+            let (changes, waiting) = self.next(sent);
             if changes.is_empty() {
                 self.is_asking.set(false);
                 return;
             }
             let results = peers.call_controller_batch(ChangeGroups(changes)).await;
+            if is_light {
+                (self.size).set(self.size.get().after_light_request(sent, io.now()));
+            }
             for (then, result) in waiting.into_iter().zip(results) {
                 then(result);
             }
@@ -68,8 +72,11 @@ impl Changes {
         }
     }
 
-    fn next(&self) -> (Vec<GroupChange>, Vec<Then>) {
-        let next = self.waiting.borrow_mut().take(REQUEST_BYTES_MAX);
+    fn next(&self, now: Instant) -> (Vec<GroupChange>, Vec<Then>) {
+        let next = self
+            .waiting
+            .borrow_mut()
+            .take(self.size.get().bytes_max(now));
         next.into_iter().unzip()
     }
 }
@@ -181,7 +188,7 @@ mod tests {
             .map(|(number, size)| deletion(number, size));
         waiting.for_each(|(change, then)| changes.push(change, then));
         let numbers = || {
-            let (changes, waiting) = changes.next();
+            let (changes, waiting) = changes.next(Instant(0));
             assert_eq!(changes.len(), waiting.len());
             let numbers = changes.iter().map(|change| change.by.number);
             numbers.collect::<Vec<_>>()

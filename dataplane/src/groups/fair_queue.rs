@@ -90,13 +90,19 @@ impl<T> FairQueue<T> {
         self.insert(tag, Entry { group, bytes, item });
     }
 
+    /// Whether the next request has only light changes.
+    pub(super) fn is_next_light(&self) -> bool {
+        self.bytes > BACKLOG_BYTES_MIN && !self.light.is_empty() && !self.was_last_light
+    }
+
     /// The next items, up to this many bytes, and at least one if there is any.
     pub(super) fn take(&mut self, bytes_max: usize) -> Vec<T> {
+        let is_light = self.is_next_light();
         let mut taken = std::mem::take(&mut self.light);
         let mut bytes = std::mem::take(&mut self.light_bytes);
         let light_count = taken.len();
         let has_backlog = self.bytes > BACKLOG_BYTES_MIN;
-        if has_backlog && light_count > 0 && !self.was_last_light {
+        if is_light {
             self.was_last_light = true;
             return taken;
         }

@@ -8,5 +8,6 @@ pub mod coordinator;
 mod fair_queue;
 pub(crate) mod log_ends;
 pub(crate) mod offsets_topic;
+mod request_size;
 
 pub use crate::released::groups::*;

@@ -25,6 +25,9 @@ use wire::{Array, ErrorCode};
 /// Once a response has this many partitions, the remaining ids get a retriable error, and the client asks for those again.
 pub(crate) const RESPONSE_PARTITIONS_MAX: usize = PARTITIONS_MAX;
 
+/// The same after this long, because each id may need the controllers.
+const DESCRIBING_MS_MAX: u64 = 10_000;
+
 /// Partition indexes by topic name.
 type Topics<'a> = Vec<(&'a str, Vec<i32>)>;
 
@@ -41,10 +44,14 @@ pub(crate) async fn handle<I: Io>(
     let mut pace = Pace::default();
     let mut described = Vec::with_capacity(request.transactional_ids.len());
     let mut partitions = 0;
+    let deadline = services.io.now().after_ms(DESCRIBING_MS_MAX);
     for id in &request.transactional_ids {
         let mut description = if !context.access.allows(id) {
             Err(ErrorCode::TransactionalIdAuthorizationFailed)
-        } else if described.len() >= ADMIN_ITEMS_MAX || partitions >= RESPONSE_PARTITIONS_MAX {
+        } else if described.len() >= ADMIN_ITEMS_MAX
+            || partitions >= RESPONSE_PARTITIONS_MAX
+            || services.io.now() >= deadline
+        {
             Err(ErrorCode::CoordinatorLoadInProgress)
         } else {
             describe(services, id).await

@@ -5,15 +5,20 @@
 
 use crate::io::{Instant, Io};
 use crate::security::Principal;
+use crate::shard::batches::Batches;
+use crate::shard::peers::Peers;
 use crate::shard::services::Services;
+use crate::task::event::Event;
 use crate::task::select;
 use control_api::calls::ChangeGroups;
+use control_api::groups::GroupChange;
 use control_api::level::Level;
 use control_api::owners::{OwnerReport, Subject};
 use foldhash::fast::RandomState;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::hash::BuildHasher;
+use std::rc::{Rc, Weak};
 
 /// A report is repeated after this long, because the subject may have been created again.
 const REPORT_INTERVAL_MS: u64 = 60_000;
@@ -29,11 +34,33 @@ const REMEMBERED_REPORTS_MAX: usize = 16_384;
 /// No group or transactional id has a longer name.
 const NAME_BYTES_MAX: usize = i16::MAX as usize;
 
-/// When each report is due again, by a hash of its subject and principal.
-#[derive(Default)]
+const CALL_BYTES_MAX: usize = 256 * 1024;
+/// A report without its subject's name.
+const REPORT_BYTES: usize = 256;
+
 pub(crate) struct OwnerReports {
     hasher: RandomState,
+    /// When each report is due again, by a hash of its subject and principal.
     due: RefCell<HashMap<u64, Instant, RandomState>>,
+    /// One call is in flight at a time, so that new names do not take the others' connections.
+    waiting: Batches<Weak<Report>>,
+}
+
+struct Report {
+    change: GroupChange,
+    /// `None` until the controllers have responded.
+    is_stored: Cell<Option<bool>>,
+    ended: Event,
+}
+
+impl Default for OwnerReports {
+    fn default() -> Self {
+        OwnerReports {
+            hasher: RandomState::default(),
+            due: RefCell::default(),
+            waiting: Batches::new(1),
+        }
+    }
 }
 
 /// Call it after authorization, and before the request that may add state.
@@ -54,16 +81,44 @@ pub(crate) async fn report<I: Io>(
     if reports.due.borrow().get(&key).is_some_and(|due| now < *due) {
         return;
     }
-    let change = OwnerReport::new(subject, principal.as_str()).to_change();
-    let call = Box::pin(services.peers.call_controller(ChangeGroups(vec![change])));
-    let pause_ms = match select::until(&services.io, now.after_ms(REPORT_WAIT_MS_MAX), call).await {
-        Some(Ok(results)) if results.iter().all(Result::is_ok) => REPORT_INTERVAL_MS,
-        Some(Ok(_)) => return,
-        Some(Err(_)) | None => RETRY_PAUSE_MS,
+    let report = Rc::new(Report {
+        change: OwnerReport::new(subject, principal.as_str()).to_change(),
+        is_stored: Cell::new(None),
+        ended: Event::default(),
+    });
+    let ended = report.ended.changed_since(report.ended.generation());
+    if reports.waiting.push(Rc::downgrade(&report)) {
+        (services.io).spawn(send(reports.clone(), services.peers.clone()));
+    }
+    select::until(&services.io, now.after_ms(REPORT_WAIT_MS_MAX), ended).await;
+    let pause_ms = match report.is_stored.get() {
+        Some(true) => REPORT_INTERVAL_MS,
+        Some(false) => return,
+        None => RETRY_PAUSE_MS,
     };
     let mut due = reports.due.borrow_mut();
     if due.len() >= REMEMBERED_REPORTS_MAX {
         due.clear();
     }
     due.insert(key, now.after_ms(pause_ms));
+}
+
+async fn send<I: Io>(reports: Rc<OwnerReports>, peers: Rc<Peers<I>>) {
+    let bytes = |it: &Weak<Report>| {
+        it.upgrade()
+            .map_or(0, |it| REPORT_BYTES + it.change.group.len())
+    };
+    while let Some(batch) = reports.waiting.take(CALL_BYTES_MAX, bytes) {
+        let batch = Vec::from_iter(batch.iter().filter_map(Weak::upgrade));
+        if batch.is_empty() {
+            continue;
+        }
+        let changes = batch.iter().map(|it| it.change.clone()).collect();
+        let results = peers.call_controller(ChangeGroups(changes)).await;
+        let mut results = results.into_iter().flatten();
+        for report in batch {
+            report.is_stored.set(results.next().map(|it| it.is_ok()));
+            report.ended.notify();
+        }
+    }
 }

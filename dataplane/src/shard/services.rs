@@ -22,7 +22,7 @@ pub(crate) struct Services<I: Io> {
     pub(crate) lease: Lease,
     pub(crate) peers: Rc<Peers<I>>,
     pub(crate) transaction_router: Rc<TransactionRouter<I>>,
-    pub(super) owner_reports: OwnerReports,
+    pub(super) owner_reports: Rc<OwnerReports>,
     pub(crate) readiness: Readiness<I>,
     pub(crate) security: Arc<Security>,
     pub(crate) metrics: Rc<ShardMetrics>,

@@ -12,10 +12,9 @@ mod timers;
 mod unpacking;
 
 use self::markers::Lanes;
-use self::unpacking::WAS_PACKED;
-use super::batches::Batches;
 use super::confirmation::Confirmation;
 use super::idle_ids::IdleIds;
+use super::lookup::Lookup;
 use super::producer_ids::{self, ProducerIds};
 use super::rules::{self, Step};
 use super::slot::{Outcome, Slot, State};
@@ -25,6 +24,7 @@ use crate::io::{Instant, Io};
 use crate::messages::transaction::{CoordinatorAnswer, CoordinatorRequest, CoordinatorResponse};
 use crate::metrics::transaction_coordinator::TransactionCoordinatorMetrics;
 use crate::partition::lease::Lease;
+use crate::shard::batches::Batches;
 use crate::shard::metadata_view::MetadataView;
 use crate::shard::peers::Peers;
 use crate::shard::transaction_router::TransactionRouter;
@@ -42,7 +42,7 @@ use control_api::transactions::record::TransactionAction;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use wire::ErrorCode;
 
 /// How long a request is held before it gets a retriable error.
@@ -53,7 +53,7 @@ const HELD_PER_ID_MAX: usize = 256;
 /// Requests with changes that are on their way to the controllers at once. More would make each one smaller, and a Raft entry costs
 /// about the same CPU time whatever its size.
 const REQUESTS_IN_FLIGHT_MAX: usize = 1;
-/// Records of unpacked ids that are being loaded at once.
+/// Records of unpacked ids that are being loaded at once, and as many lookups.
 const LOADS_IN_FLIGHT_MAX: usize = 4;
 /// Ids in one page of a listing.
 const LISTED_MAX: usize = 256;
@@ -62,6 +62,9 @@ const ID_BYTES_MAX: usize = i16::MAX as usize;
 
 /// The retriable error for a request whose outcome is unknown.
 const UNKNOWN_OUTCOME: ErrorCode = ErrorCode::CoordinatorNotAvailable;
+
+/// The outcome of a change that has unpacked its id instead. Its request starts again.
+const WAS_PACKED: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
 
 /// When it is due, and for which id.
 type Timer = (Instant, Rc<str>);
@@ -103,6 +106,7 @@ pub(crate) struct Coordinator<I: Io> {
     confirmations: Batches<Confirmation>,
     /// The controllers have unpacked these ids, and their records are not loaded yet.
     unpacked: Batches<Rc<Slot>>,
+    lookups: Batches<Weak<Lookup>>,
     lanes: Lanes,
     timers: RefCell<BTreeMap<Timer, Rc<Slot>>>,
     earlier_timer: Event,
@@ -158,6 +162,7 @@ impl<I: Io> Coordinator<I> {
             changes: Batches::new(REQUESTS_IN_FLIGHT_MAX),
             confirmations: Batches::new(1),
             unpacked: Batches::new(LOADS_IN_FLIGHT_MAX),
+            lookups: Batches::new(LOADS_IN_FLIGHT_MAX),
             lanes: Lanes::default(),
             timers: RefCell::default(),
             earlier_timer: Event::default(),
@@ -449,10 +454,14 @@ impl<I: Io> Coordinator<I> {
     }
 
     async fn describe(self: &Rc<Self>, id: &str, deadline: Instant) -> CoordinatorAnswer {
-        let description = match self.unpacked_slot(id, deadline).await {
-            Err(ErrorCode::InvalidProducerIdMapping) => None,
-            slot => slot?.state.borrow().describe(true),
-        };
+        let slot = self.slot(id)?;
+        let mut description = slot.state.borrow().describe(true);
+        if description.is_none() && self.packs_ids() {
+            description = match self.look_up(&slot, deadline).await {
+                Err(ErrorCode::InvalidProducerIdMapping) => None,
+                found => State::loaded(found?, self.io.now(), 0).describe(true),
+            };
+        }
         match description {
             _ if !self.has_lease() => Err(ErrorCode::CoordinatorNotAvailable),
             Some(description) => Ok(CoordinatorResponse::Described(description)),

@@ -88,16 +88,21 @@ impl<T> IdleIds<T> {
         heads.min_by_key(|(since_ms, _)| *since_ms)
     }
 
-    /// The id to evict next, and since when it is idle.
-    pub(super) fn victim(&self, now_ms: i64) -> Option<(i64, &T)> {
-        let cost = |queue: &&Queue<T>| {
-            let idle_ms = queue.oldest().map_or(0, |(since_ms, _)| now_ms - since_ms);
-            // A queue's last id is free, or a lone slow producer would lose to any stream of new ids in the end.
-            let excess = queue.bytes - queue.bytes / queue.ids.len();
-            (excess as i128 * i128::from(idle_ms + 1), idle_ms)
-        };
-        let evictable = self.queues.range(..QueueKey::Reserved);
-        evictable.map(|(_, queue)| queue).max_by_key(cost)?.oldest()
+    /// The id to evict next, of those that are not in use.
+    pub(super) fn victim(&self, now_ms: i64, is_in_use: impl Fn(&T) -> bool) -> Option<&T> {
+        let candidates = self
+            .queues
+            .range(..QueueKey::Reserved)
+            .filter_map(|(_, queue)| {
+                let ((since_ms, _), (id, _)) =
+                    queue.ids.iter().find(|(_, (id, _))| !is_in_use(id))?;
+                let idle_ms = now_ms - since_ms;
+                // A queue's last id is free, or a lone slow producer would lose to any stream of new ids in the end.
+                let excess = queue.bytes - queue.bytes / queue.ids.len();
+                let cost = (excess as i128 * i128::from(idle_ms + 1), idle_ms);
+                Some((cost, id))
+            });
+        candidates.max_by_key(|(cost, _)| *cost).map(|(_, id)| id)
     }
 }
 
@@ -144,7 +149,7 @@ mod tests {
             };
             keys.insert(id.clone(), idle.insert(&record, now_ms, id));
             if keys.len() > 100 {
-                let victim = idle.victim(now_ms).unwrap().1.clone();
+                let victim = idle.victim(now_ms, |id| id == "in use").unwrap().clone();
                 idle.remove(keys.remove(&victim).unwrap());
                 evicted.push(victim);
             }
@@ -156,10 +161,10 @@ mod tests {
 
     #[test]
     fn a_stream_of_single_use_ids_displaces_only_its_own_oldest() {
-        let others = [("billing", 7), ("new", 0)];
+        let others = [("billing", 7), ("in use", 1), ("new", 0)];
         let others = others.map(|(id, number)| (id.to_owned(), number));
         let stream = (1..=1_000).map(|n| (format!("sink-{n}"), 1));
-        let oldest: Vec<_> = stream.clone().take(902).map(|(id, _)| id).collect();
+        let oldest: Vec<_> = stream.clone().take(903).map(|(id, _)| id).collect();
         assert_eq!(evicted(others.into_iter().chain(stream)), oldest);
     }
 

@@ -4,10 +4,10 @@
 //! `coordinator.rs` runs them for the ids of one shard. `resolver.rs` runs on partition leaders and ends transactions that would
 //! otherwise stay open.
 
-mod batches;
 mod confirmation;
 mod coordinator;
 mod idle_ids;
+mod lookup;
 mod marker_progress;
 pub(crate) mod producer_ids;
 mod reservation;

@@ -73,6 +73,7 @@ const FLOORS: [Floors; 7] = [
             "server",
             "audit",
             "http",
+            "inspection",
             "watch",
             "peer",
             "deaths",

@@ -8,7 +8,7 @@
 //! | an `Expire` that [`pack`] has marked | an idle id | pack it |
 //! | an `Init` or a `Finish` | a packed id | unpack it instead, and respond [`UNPACKED`] |
 //! | a `Finish` | an unknown id | respond [`UNKNOWN_ID`] |
-//! | [`load_one`] | an id that is not packed | return its record |
+//! | [`load_one`] | any id | return its record, if it has one |
 
 use super::record::{TransactionAction, TransactionChange};
 use crate::calls::LoadTransactions;

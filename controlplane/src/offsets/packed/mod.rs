@@ -62,11 +62,34 @@ impl PackedIds {
     }
 
     pub(super) fn contains(&self, id: &str) -> bool {
-        let mut is_found = false;
-        if let Some(block) = (self.key_for(id.as_bytes())).and_then(|key| self.blocks.get(&key)) {
-            block.visit(|entry, _| is_found |= entry.id == id.as_bytes());
-        }
-        is_found
+        self.get(id).is_some()
+    }
+
+    /// The record has no authority.
+    pub(super) fn get(&self, id: &str) -> Option<Unpacked> {
+        let mut found = None;
+        self.blocks
+            .get(&self.key_for(id.as_bytes())?)?
+            .visit(|entry, _| {
+                if entry.id == id.as_bytes() {
+                    found = Some(entry.clone());
+                }
+            });
+        let entry = found?;
+        let record = TransactionRecord {
+            id: id.to_owned(),
+            by: Authority::default(),
+            producer: entry.producer,
+            previous: entry.previous,
+            timeout_ms: entry.timeout_ms,
+            number: entry.number,
+            updated_ms: entry.updated_ms,
+            open: None,
+            last: entry.last,
+            unfinished: Vec::new(),
+        };
+        let owner = entry.owner;
+        Some(Unpacked { record, owner })
     }
 
     pub(super) fn insert(&mut self, record: &TransactionRecord, owner: &str) {
@@ -92,22 +115,10 @@ impl PackedIds {
 
     /// `by` becomes the authority of the record.
     pub(super) fn take(&mut self, id: &str, by: Authority) -> Option<Unpacked> {
-        let key = self.key_for(id.as_bytes()).filter(|_| self.contains(id))?;
-        let entry = self.remove_from(&key, |it| it.id == id.as_bytes()).pop()?;
-        let record = TransactionRecord {
-            id: id.to_owned(),
-            by,
-            producer: entry.producer,
-            previous: entry.previous,
-            timeout_ms: entry.timeout_ms,
-            number: entry.number,
-            updated_ms: entry.updated_ms,
-            open: None,
-            last: entry.last,
-            unfinished: Vec::new(),
-        };
-        let owner = entry.owner;
-        Some(Unpacked { record, owner })
+        let mut unpacked = self.get(id)?;
+        unpacked.record.by = by;
+        self.remove_from(&self.key_for(id.as_bytes())?, |it| it.id == id.as_bytes());
+        Some(unpacked)
     }
 
     /// Of the block in which the id belongs.
@@ -117,10 +128,10 @@ impl PackedIds {
         key.or_else(|| self.blocks.keys().next()).cloned()
     }
 
-    /// Returns the removed entries. A block that has become small joins the next one.
-    fn remove_from(&mut self, key: &[u8], is_removed: impl Fn(&Entry) -> bool) -> Vec<Entry> {
+    /// Returns how many it removed. A block that has become small joins the next one.
+    fn remove_from(&mut self, key: &[u8], is_removed: impl Fn(&Entry) -> bool) -> usize {
         let mut entries = self.take_block(key);
-        let removed = entries.extract_if(.., |it| is_removed(it)).collect();
+        let removed = entries.extract_if(.., |it| is_removed(it)).count();
         if !entries.is_empty() && Block::encode(&entries).len() < BLOCK_BYTES_MIN {
             let next = (self.blocks.range::<[u8], _>((Excluded(key), Unbounded))).next();
             if let Some(next) = next.map(|(key, _)| key.clone()) {

@@ -8,11 +8,15 @@ use super::block::Entry;
 use crate::command::{IdPruning, IdRank};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::ops::Bound::{Included, Unbounded};
 
 /// These bound the size of a command, and the time that applying it takes.
 const BLOCKS_PER_COMMAND: usize = 64;
 const KEY_BYTES_PER_COMMAND: usize = 256 << 10;
 const EVICTED_OWNERS_MAX: usize = 256;
+
+/// Longer ids are evicted first.
+const ORDINARY_ID_BYTES_MAX: u32 = 127;
 
 /// The ids of an owner are ranked by a sample, which bounds the memory of a plan.
 const SAMPLES_MAX: usize = 65_536;
@@ -31,7 +35,8 @@ impl PackedIds {
         };
         let mut commands: Vec<IdPruning> = Vec::new();
         // From the end, because a block that becomes small changes the next one.
-        for (key, block) in self.blocks.range::<[u8], _>(..).rev() {
+        let mut blocks = self.blocks.range::<[u8], _>(..).rev().peekable();
+        while let Some((key, block)) = blocks.next() {
             let mut is_affected = false;
             block.visit(|entry, _| is_affected |= rule.removes(entry));
             if !is_affected {
@@ -41,7 +46,11 @@ impl PackedIds {
                 commands.push(rule.clone());
             }
             let command = commands.last_mut().expect("one was just added");
-            command.blocks.push(key.to_vec());
+            let before = blocks.peek().map_or(&[][..], |(before, _)| before);
+            let shared = key.iter().zip(before).take_while(|(a, b)| a == b).count();
+            command
+                .blocks
+                .push(key.iter().take(shared + 1).copied().collect());
         }
         commands
     }
@@ -49,9 +58,11 @@ impl PackedIds {
     /// Returns how many ids it removed.
     pub(crate) fn prune(&mut self, pruning: &IdPruning) -> usize {
         let mut removed = 0;
-        for first_id in &pruning.blocks {
-            if let Some(key) = self.key_for(first_id) {
-                removed += self.remove_from(&key, |entry| pruning.removes(entry)).len();
+        for start in &pruning.blocks {
+            let from = (Included(start.as_slice()), Unbounded);
+            let first = self.blocks.range::<[u8], _>(from).next();
+            if let Some(key) = first.map(|(key, _)| key.clone()) {
+                removed += self.remove_from(&key, |entry| pruning.removes(entry));
             }
         }
         removed
@@ -114,6 +125,9 @@ impl IdPruning {
 
 fn rank(entry: &Entry) -> IdRank {
     IdRank {
+        shortness: (entry.id.len() as u32)
+            .max(ORDINARY_ID_BYTES_MAX)
+            .leading_zeros(),
         is_reused: entry.number > 1,
         updated_ms: entry.updated_ms,
     }

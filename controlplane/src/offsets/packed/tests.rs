@@ -149,3 +149,15 @@ fn an_id_with_several_transactions_outlasts_newer_ones_of_its_owner() {
     assert!(prune(&mut ids, NEVER_EXPIRES, 4_000) > 500);
     assert!(ids.contains(&established.id));
 }
+
+#[test]
+fn long_ids_go_before_older_short_ones_of_their_owner() {
+    let mut ids = PackedIds::default();
+    run_job(&mut ids, "job", ANONYMOUS, 0..5);
+    for number in 5..50 {
+        let name = number.to_string().repeat(1_000);
+        ids.insert(&committed(&name, 0, number), ANONYMOUS);
+    }
+    assert!(prune(&mut ids, NEVER_EXPIRES, 40_000) > 20);
+    assert!(ids.contains("job-0-0"));
+}

@@ -98,9 +98,8 @@ impl<I: Io> Coordinator<I> {
         if idle.evictable_bytes() <= share.min(self.memory_budget) {
             return None;
         }
-        let (_, slot) = idle.victim(millis(self.io.now()))?;
-        // A request that has just unpacked the id must get its turn.
-        (slot.held.get() == 0).then(|| slot.clone())
+        // A request that has just unpacked an id must get its turn.
+        (idle.victim(millis(self.io.now()), |slot| slot.held.get() > 0)).cloned()
     }
 
     fn remove(self: &Rc<Self>, slot: &Rc<Slot>) -> Outcome {

@@ -1,19 +1,19 @@
 //! Gets back the ids that the controllers keep packed ([`packing`]).
 //!
-//! An id that is not in memory may be packed or unknown. Its first change tells which. After the
-//! controllers have unpacked it, that change stays in flight until the record is loaded.
+//! An id that is not in memory may be packed or unknown. An `Init` finds out as it is applied, and
+//! other requests with a read. A change that has unpacked an id stays in flight until the record is
+//! loaded.
 
-use super::{Coordinator, UNKNOWN_OUTCOME};
+use super::{Coordinator, UNKNOWN_OUTCOME, WAS_PACKED};
 use crate::io::{Instant, Io};
+use crate::transactions::lookup::Lookup;
 use crate::transactions::slot::{Slot, State};
 use control_api::level::Level;
 use control_api::transactions::packing;
 use control_api::transactions::record::{TransactionAction, TransactionRecord};
-use std::rc::Rc;
+use std::cell::Cell;
+use std::rc::{Rc, Weak};
 use wire::ErrorCode;
-
-/// The outcome of a change that has unpacked its id instead. Its request starts again.
-pub(super) const WAS_PACKED: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
 
 impl<I: Io> Coordinator<I> {
     pub(super) fn packs_ids(&self) -> bool {
@@ -26,6 +26,7 @@ impl<I: Io> Coordinator<I> {
         id: &str,
         deadline: Instant,
     ) -> Result<Rc<Slot>, ErrorCode> {
+        let mut is_stored = false;
         loop {
             let slot = self.slot(id)?;
             if slot.state.borrow().record.is_some() || !self.packs_ids() {
@@ -35,12 +36,56 @@ impl<I: Io> Coordinator<I> {
                 self.wait(&slot, deadline, UNKNOWN_OUTCOME).await?;
                 continue;
             }
-            // Checked first, so that requests for unknown ids cannot queue changes without a bound.
-            drop(self.hold(&slot)?);
+            if !std::mem::replace(&mut is_stored, true) {
+                self.look_up(&slot, deadline).await?;
+                continue;
+            }
             let outcome = self.propose(&slot, TransactionAction::Finish);
             match self.outcome(&slot, &outcome, deadline).await {
                 Err(WAS_PACKED) if slot.state.borrow().record.is_some() => {}
                 result => return Err(result.err().unwrap_or(UNKNOWN_OUTCOME)),
+            }
+        }
+    }
+
+    /// The record of an id that is not in memory. This writes nothing.
+    pub(super) async fn look_up(
+        self: &Rc<Self>,
+        slot: &Rc<Slot>,
+        deadline: Instant,
+    ) -> Result<TransactionRecord, ErrorCode> {
+        drop(self.hold(slot)?);
+        let lookup = Rc::new(Lookup {
+            slot: slot.clone(),
+            result: Cell::new(None),
+        });
+        if self.lookups.push(Rc::downgrade(&lookup)) {
+            self.io.spawn(self.clone().send_lookups());
+        }
+        loop {
+            self.wait(slot, deadline, UNKNOWN_OUTCOME).await?;
+            if let Some(result) = lookup.result.take() {
+                return result;
+            }
+        }
+    }
+
+    async fn send_lookups(self: Rc<Self>) {
+        while let Some(lookups) = self.lookups.take(1, |_| 1) {
+            if self.lookups.needs_sender() {
+                self.io.spawn(self.clone().send_lookups());
+            }
+            for lookup in lookups.iter().filter_map(Weak::upgrade) {
+                let call = packing::load_one(&lookup.slot.id);
+                let result = match self.peers.call_controller(call).await {
+                    Ok(mut page) => (page.records.pop()).ok_or(ErrorCode::InvalidProducerIdMapping),
+                    Err(error) => {
+                        self.report_failure("load", &error);
+                        Err(UNKNOWN_OUTCOME)
+                    }
+                };
+                lookup.result.set(Some(result));
+                lookup.slot.changed.notify();
             }
         }
     }

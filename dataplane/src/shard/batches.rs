@@ -5,7 +5,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 
-pub(super) struct Batches<T> {
+pub(crate) struct Batches<T> {
     queue: RefCell<VecDeque<T>>,
     senders: Cell<usize>,
     senders_max: usize,
@@ -14,7 +14,7 @@ pub(super) struct Batches<T> {
 }
 
 impl<T> Batches<T> {
-    pub(super) fn new(senders_max: usize) -> Self {
+    pub(crate) fn new(senders_max: usize) -> Self {
         Batches {
             queue: RefCell::default(),
             senders: Cell::new(0),
@@ -25,14 +25,14 @@ impl<T> Batches<T> {
 
     /// True if the caller must spawn a sender, which calls [`Batches::take`] until it returns `None`.
     #[must_use]
-    pub(super) fn push(&self, item: T) -> bool {
+    pub(crate) fn push(&self, item: T) -> bool {
         self.queue.borrow_mut().push_back(item);
         self.needs_sender()
     }
 
     /// As the result of [`Batches::push`]. A sender asks after each `take`, which may have left items behind.
     #[must_use]
-    pub(super) fn needs_sender(&self) -> bool {
+    pub(crate) fn needs_sender(&self) -> bool {
         let is_needed = !self.is_starting.get()
             && self.senders.get() < self.senders_max
             && !self.queue.borrow().is_empty();
@@ -44,7 +44,7 @@ impl<T> Batches<T> {
     }
 
     /// The oldest items up to a total weight, and at least one. `None` ends the sender.
-    pub(super) fn take(&self, weight_max: usize, weigh: impl Fn(&T) -> usize) -> Option<Vec<T>> {
+    pub(crate) fn take(&self, weight_max: usize, weigh: impl Fn(&T) -> usize) -> Option<Vec<T>> {
         self.is_starting.set(false);
         let mut queue = self.queue.borrow_mut();
         if queue.is_empty() {
