@@ -168,7 +168,10 @@ impl<M: Machine> Group<M> {
         let bytes = proposed(command, level)?;
         self.refuse_without_majority()?;
         let started = tokio::time::Instant::now();
-        let write = self.raft.client_write(Proposal(bytes.into()));
+        // The log's cache counts only the length, so the spare capacity must go.
+        let write = self
+            .raft
+            .client_write(Proposal(bytes.into_boxed_slice().into()));
         match timeout(QUORUM_TIME_MAX, write).await {
             Ok(Ok(written)) => {
                 self.times.proposal.observe(started.elapsed().as_secs_f64());

@@ -55,8 +55,8 @@ pub const MEMORY_PER_STORED_BYTE: usize = 4;
 /// the copies that snapshots make, and for caches and requests.
 pub(crate) const MEMORY_PER_LASTING_BYTE: usize = 4;
 pub(crate) const MEMORY_PER_TRANSIENT_BYTE: usize = 8;
-/// Packed transactional ids may take a sixteenth.
-pub(crate) const MEMORY_PER_PACKED_BYTE: usize = 16;
+/// Packed transactional ids may take a 32nd. A snapshot may keep a second set of them.
+pub(crate) const MEMORY_PER_PACKED_BYTE: usize = 32;
 pub const SNAPSHOT_BYTES_MAX: usize = 1536 << 20;
 pub const SNAPSHOT_PART_BYTES: usize = 1 << 20;
 

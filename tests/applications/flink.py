@@ -45,7 +45,7 @@ def run(cluster: Cluster, directory: Path) -> str:
 
 
 def displace_ids(cluster: Cluster) -> None:
-    """Commits once with each of many ids, until no coordinator lists a committed one of the job."""
+    """Commits with each of many ids, until no coordinator lists a committed one of the job."""
     cluster.execute("controller", "configs", "set", "transactional.id.idle.max.bytes=1048576").check_returncode()
     with contextlib.ExitStack() as stack:
         ports = range(cluster.port, cluster.port + cluster.brokers)
@@ -60,8 +60,10 @@ def displace_ids(cluster: Cluster) -> None:
             name = f"job2-{number}".ljust(LONG_ID_BYTES, "x")
             producer = call("InitProducerId", 4, transactional_id=name, transaction_timeout_ms=60_000)
             identity = {"transactional_id": name, "producer_id": producer["producer_id"], "producer_epoch": producer["producer_epoch"]}
-            call("AddOffsetsToTxn", 3, **identity, group_id="job2")
-            call("EndTxn", 3, **identity, committed=True)
+            # Coordinators queue the ids with one transaction and those with several apart.
+            for _ in range(1 + number % 2):
+                call("AddOffsetsToTxn", 3, **identity, group_id="job2")
+                call("EndTxn", 3, **identity, committed=True)
 
         def committed_ids() -> list[str]:
             pages = [broker.exchange("ListTransactions", 0, {"state_filters": ["CompleteCommit"]}) for broker in brokers]

@@ -80,7 +80,7 @@ def test_a_principal_with_too_many_idle_ids_loses_only_its_own(secured):
         assert {init(hog, name) for name in names} == {0}
         wait_until(lambda: {it["owner"]: it for it in owners(secured)}["User:hog"]["transactional_ids"] < 150, "evictions")
         assert "state: principal User:hog has little or no room" in secured.execute("controller", "status").stdout
-        assert [init(billing, "stopped"), init(hog, names[-50]), init(hog, names[0])] == [1, 1, 0]
+        assert [init(billing, "stopped"), init(hog, names[-20]), init(hog, names[0])] == [1, 1, 0]
 
 
 def test_the_largest_principal_is_refused_and_named_while_others_continue(secured, topic):

@@ -118,6 +118,8 @@ pub(super) struct ServeArgs {
 }
 
 pub(super) async fn run(args: ServeArgs) -> anyhow::Result<()> {
+    // Otherwise each thread that has written a snapshot keeps its buffers.
+    ring::allocations::limit_kept_memory();
     let mut terminate = signal(SignalKind::terminate()).context("cannot handle SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot handle SIGINT")?;
     process_support::scrapers::set_partition_metrics(args.monitoring.partition_metrics);

@@ -8,8 +8,9 @@ const GROUP_BYTES: usize = 800;
 const OFFSET_BYTES: usize = 160;
 const SHARE_PARTITION_BYTES: usize = 200;
 
-/// The resident size of a transaction record, for each byte that `TransactionRecord::bytes` counts.
-const MEMORY_PER_RECORD_BYTE: usize = 2;
+/// For each byte that `TransactionRecord::bytes` counts. The state has an id's name twice, and a
+/// snapshot copies it twice as often as it does other state.
+const MEMORY_PER_RECORD_BYTE: usize = 4;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {

@@ -25,7 +25,7 @@ use super::workload::Work;
 const HOG: &str = "User:hog";
 const PAUSE_MS_MAX: u64 = 100;
 const TIMEOUT_MS: i32 = 5_000;
-/// About twenty such ids fill their budget.
+/// About ten such ids fill their budget.
 const ID_BYTES: usize = 4_000;
 
 pub(super) fn start(cluster: &Cluster, work: &Rc<Work>, has_transactions: bool) {
