@@ -245,7 +245,7 @@ const FLOODS: [fn(&mut Leader, &str) -> bool; 5] = [
     |leader, name| {
         let id = 100 + leader.number as i64;
         leader.transaction(name, init(Producer { id, epoch: 0 }))
-            && leader.transaction(name, add(24))
+            && leader.transaction(name, add(60))
     },
 ];
 

@@ -4,7 +4,7 @@ use super::OffsetsState;
 use super::members::replaced_by;
 use super::ownership::usage_of_id;
 use super::staged_index::Offsets;
-use super::transaction_store::{idle_bytes, is_reserved};
+use super::transaction_store::{active_name_bytes, idle_bytes, is_reserved};
 use super::usage::Usage;
 use control_api::groups::{
     ConsumersChange, GroupAction, GroupChange, PartitionOffset, StoredConsumers, StoredMember,
@@ -86,6 +86,7 @@ impl Growth {
             (Some(record), TransactionAction::Add(added)) if !is_reserved(record, added) => {
                 growth.transient.transaction_bytes =
                     idle_bytes(record) + added.len() * PARTITION_BYTES;
+                growth.transient.active_name_bytes = record.id.len() - active_name_bytes(record);
             }
             (Some(_), _) => {}
         }

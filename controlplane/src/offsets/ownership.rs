@@ -3,7 +3,7 @@
 use super::accounts::Accounts;
 use super::committed::Committed;
 use super::staged::name_bytes;
-use super::transaction_store::idle_bytes;
+use super::transaction_store::{active_name_bytes, idle_bytes};
 use super::usage::Usage;
 use super::{ConsumerGroup, OffsetsState};
 use control_api::owners::{OwnerReport, Subject, shortened};
@@ -60,6 +60,7 @@ impl OffsetsState {
             transactional_ids: ids,
             id_bytes,
             transaction_bytes: self.transactions.bytes.saturating_sub(id_bytes),
+            active_name_bytes: self.transactions.active_name_bytes,
             ..self.transactions.packed.usage()
         }
     }
@@ -165,6 +166,7 @@ pub(super) fn usage_of_id(record: &TransactionRecord) -> Usage {
         transactional_ids: 1,
         id_bytes,
         transaction_bytes: record.bytes() - id_bytes,
+        active_name_bytes: active_name_bytes(record),
         ..Usage::default()
     }
 }

@@ -33,6 +33,7 @@ pub(crate) struct TransactionStore {
     pub(super) bytes: usize,
     /// The part of `bytes` that [`idle_bytes`] counts.
     pub(super) idle_bytes: usize,
+    pub(super) active_name_bytes: usize,
     pub(super) packed: PackedIds,
     pub(super) staged_offsets: usize,
     pub(super) staged_metadata_bytes: usize,
@@ -102,6 +103,7 @@ impl TransactionStore {
         }
         self.bytes += record.bytes();
         self.idle_bytes += idle_bytes(&record);
+        self.active_name_bytes += active_name_bytes(&record);
         self.records.insert(id, record);
     }
 
@@ -190,8 +192,10 @@ impl TransactionStore {
         let before = producer_ids(record);
         self.bytes -= record.bytes();
         self.idle_bytes -= idle_bytes(record);
+        self.active_name_bytes -= active_name_bytes(record);
         record.apply(change);
         self.idle_bytes += idle_bytes(record);
+        self.active_name_bytes += active_name_bytes(record);
         self.bytes += record.bytes();
         let after = producer_ids(record);
         for producer_id in before.difference(&after) {
@@ -209,6 +213,7 @@ impl TransactionStore {
         };
         self.bytes -= record.bytes();
         self.idle_bytes -= idle_bytes(record);
+        self.active_name_bytes -= active_name_bytes(record);
         for producer_id in producer_ids(record) {
             self.by_producer.remove(&producer_id);
         }
@@ -221,6 +226,14 @@ pub(super) fn idle_bytes(record: &TransactionRecord) -> usize {
     match record.open.is_none() && record.unfinished.is_empty() {
         true => record.bytes(),
         false => 0,
+    }
+}
+
+/// The length of the name, unless [`idle_bytes`] counts the record.
+pub(super) fn active_name_bytes(record: &TransactionRecord) -> usize {
+    match idle_bytes(record) {
+        0 => record.id.len(),
+        _ => 0,
     }
 }
 

@@ -8,9 +8,10 @@ const GROUP_BYTES: usize = 800;
 const OFFSET_BYTES: usize = 160;
 const SHARE_PARTITION_BYTES: usize = 200;
 
-/// For each byte that `TransactionRecord::bytes` counts. The state has an id's name twice, and a
-/// snapshot copies it twice as often as it does other state.
-const MEMORY_PER_RECORD_BYTE: usize = 4;
+/// The resident size of a transaction record, for each byte that `TransactionRecord::bytes` counts.
+const MEMORY_PER_RECORD_BYTE: usize = 2;
+/// A snapshot copies the name of an id more often than it copies other state.
+const EXTRA_COPIES_OF_NAME: usize = 2;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
@@ -30,6 +31,8 @@ pub(crate) struct Usage {
     pub(crate) id_bytes: usize,
     /// The records with open and unfinished transactions.
     pub(crate) transaction_bytes: usize,
+    /// The names in those records.
+    pub(crate) active_name_bytes: usize,
     pub(crate) packed_ids: usize,
     pub(crate) packed_bytes: usize,
 }
@@ -84,6 +87,7 @@ impl Usage {
     pub(crate) fn transient_bytes(&self) -> usize {
         self.member_bytes
             + self.transaction_bytes * MEMORY_PER_RECORD_BYTE
+            + self.active_name_bytes * EXTRA_COPIES_OF_NAME
             + self.staged_offsets * OFFSET_BYTES
             + self.staged_metadata_bytes
     }
@@ -102,6 +106,7 @@ impl Usage {
             transactional_ids: combine(self.transactional_ids, other.transactional_ids),
             id_bytes: combine(self.id_bytes, other.id_bytes),
             transaction_bytes: combine(self.transaction_bytes, other.transaction_bytes),
+            active_name_bytes: combine(self.active_name_bytes, other.active_name_bytes),
             packed_ids: combine(self.packed_ids, other.packed_ids),
             packed_bytes: combine(self.packed_bytes, other.packed_bytes),
         }
