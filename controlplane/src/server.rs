@@ -71,7 +71,7 @@ pub(crate) async fn serve(node: Arc<Node>, listener: TcpListener, connections_ma
             accepted = listener.accept(), if strangers.len() < strangers_max => match accepted {
                 Ok((stream, peer)) => {
                     // A handle keeps the memory of its task.
-                    oldest.retain(|stranger: &AbortHandle| !stranger.is_finished());
+                    oldest.retain(|task: &AbortHandle| !task.is_finished());
                     oldest.push_back(strangers.spawn(introduce(node.clone(), stream, peer)));
                     if strangers.len() == strangers_max {
                         put_out_the_oldest(&mut oldest);
