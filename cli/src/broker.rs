@@ -82,10 +82,9 @@ pub fn main() -> ExitCode {
             topic.as_deref(),
             delete,
         ),
-        None => command_line
-            .settings
-            .resolve()
-            .and_then(dataplane::broker::run),
+        None => command_line.settings.resolve().and_then(|config| {
+            dataplane::broker::run_with(config, &command_line.settings.upload_options()?)
+        }),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

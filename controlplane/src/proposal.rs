@@ -55,6 +55,7 @@ pub fn config_changes(
             check_level(image.feature_level, operation)?;
             check_cordon(image.feature_level, &change.resource, operation)?;
             check_balancer(image.feature_level, &change.resource, operation)?;
+            tiering::check_backup(image.feature_level, &change.resource, operation)?;
             check_offsets_topic(image.feature_level, &change.resource, operation)?;
             share_locks::check(image, &change.resource, operation)?;
             budget.admit_operation(&current, operation)?;

@@ -65,7 +65,7 @@ pub mod io {
         };
         pub mod client {
             pub use dataplane_base::io::objects::client::{
-                AccessKeys, StoreClient, StoreConfig, StoreThreads,
+                AccessKeys, StoreClient, StoreConfig, StoreThreads, UploadOptions,
             };
         }
     }

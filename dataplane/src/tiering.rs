@@ -3,10 +3,13 @@
 //! A leader commits its log start, uploads closed segments and expires objects. Every replica lets local retention remove what the
 //! broker's stored metadata shows as uploaded. Without a store and tiered partitions, the task sleeps.
 
+pub(crate) mod backup;
+mod conditional_writes;
 mod garbage;
 mod job;
 mod local_log;
 mod ownership;
+mod snapshot_parts;
 mod snapshots;
 mod sweep;
 
@@ -24,12 +27,12 @@ use control_api::level::Level;
 use control_api::tiering::{CHANGES_MAX, RemoteLog, TierChange};
 
 use self::garbage::Garbage;
-use self::job::{Job, JobError};
+use self::job::{Job, JobError, Uncommitted};
 use self::ownership::Ownership;
 use self::sweep::Sweeper;
 use crate::io::{Instant, Io};
 use crate::log::Offset;
-use crate::log::remote::upload::upload_end;
+use crate::log::remote::upload::{roll_if_overdue, upload_end};
 use crate::partition::Partition;
 use crate::partition::routes::PartitionKey;
 use crate::shard::Shard;
@@ -76,6 +79,8 @@ struct Tracked {
     /// The end that local retention was last given.
     released: Cell<(u64, Offset)>,
     unstored: Cell<Option<Unstored>>,
+    /// What the last job has uploaded and could not commit.
+    uncommitted: Cell<Option<Box<Uncommitted>>>,
 }
 
 /// A remote tier that counts for local retention once the broker has stored the metadata that showed it.
@@ -116,7 +121,11 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
         io.spawn(task.sweeper.clone().run());
     }
     if has_store && shard.id.0 == 0 {
-        io.spawn(snapshots::run(shard.clone(), task.ownership.clone()));
+        io.spawn(snapshots::run(
+            shard.clone(),
+            task.ownership.clone(),
+            task.garbage.clone(),
+        ));
     }
     let mut next_review = io.now();
     while !shard.stopping.get() {
@@ -176,7 +185,10 @@ impl<I: Io> Task<I> {
         };
         let tracked = self.tracked.borrow_mut().entry(key).or_default().clone();
         let (tiering, log) = (partition.tiering(), partition.log());
-        if tiering.needs_alignment() || tiering.can_load_producers() {
+        if tiering.needs_alignment()
+            || tiering.can_load_producers()
+            || local_log::repairable_offset(&partition).is_some()
+        {
             self.change_log(key, &partition, &tracked);
         }
         if let Some(remote) = tiering.remote() {
@@ -192,6 +204,7 @@ impl<I: Io> Task<I> {
         if !leads || partition.is_being_cut() {
             return None;
         }
+        roll_if_overdue(log);
         let change = |start: Offset| TierChange {
             topic: key.topic,
             partition: key.partition as u32,
@@ -227,7 +240,8 @@ impl<I: Io> Task<I> {
             it.registration == registration && it.remote.generation == now.generation
         };
         if let Some(unstored) = tracked.unstored.take().filter(is_current) {
-            if self.shard.stored_index() < unstored.index {
+            let releasable = self.shard.backup.releasable_index(self.shard.io.now());
+            if self.shard.stored_index().min(releasable) < unstored.index {
                 return tracked.unstored.set(Some(unstored));
             }
             if partition.tiering().continues(&unstored.remote) {
@@ -306,7 +320,8 @@ impl<I: Io> Task<I> {
             return;
         };
         let _pin = partition.mobility().pin();
-        let Err(error) = Box::pin(job.run(&self.ownership, &self.garbage)).await else {
+        let running = job.run(&self.ownership, &self.garbage, &tracked.uncommitted);
+        let Err(error) = Box::pin(running).await else {
             return tracked.backoff_ms.set(0);
         };
         self.sweeper.schedule(key);
@@ -336,6 +351,7 @@ impl<I: Io> Task<I> {
             true => u64::MAX,
             false => (self.shown.get().pending_bytes as u64 / BACKLOG_SECONDS).max(UPLOAD_RATE_MIN),
         };
+        let paced = paced.max(self.shard.backup.upload_rate.get());
         let now = self.shard.io.now();
         (store.upload_rate).set(now, paced.min(share(REMOTE_COPY_BYTES_PER_SECOND)));
         (store.read_rate).set(now, share(REMOTE_FETCH_BYTES_PER_SECOND));

@@ -29,7 +29,9 @@ pub(super) async fn run(
         true => None,
         false => Some(Secret::load(args.secret_file.as_deref()).map_err(anyhow::Error::msg)?),
     };
-    let store = StoreClient::open(&config, StoreThreads::FEW).with_context(failed)?;
+    let options = args.store.upload_options()?;
+    let store =
+        StoreClient::open_with(&config, &options, StoreThreads::FEW).with_context(failed)?;
     let mut snapshot = (Snapshot::read(&store, secret.as_ref()).await).with_context(failed)?;
     if let Some(confirmation) = confirmation
         && !args.dry_run
@@ -44,7 +46,6 @@ pub(super) async fn run(
         true => None,
         false => Some(Target::open(data).await?),
     };
-    let unreadable = (snapshot.unreadable_partitions(&store).await).with_context(failed)?;
     let mut restored_ms = Utc::now().timestamp_millis();
     if let Some(target) = &target {
         target.check(&snapshot.image)?;
@@ -61,9 +62,14 @@ pub(super) async fn run(
             .await;
         restored_ms = taken.with_context(failed)?;
     }
-    let restored = Restored::new(&snapshot.image, &snapshot.offsets, restored_ms)?;
+    let restored = Restored::with_backup(
+        &snapshot.image,
+        &snapshot.offsets,
+        &snapshot.backup_ends(),
+        restored_ms,
+    )?;
     let mut lines = describe_kept(&snapshot, &restored);
-    lines.extend(describe_lost(&snapshot, &restored, &unreadable));
+    lines.extend(describe_lost(&snapshot, &restored));
     lines.push(match target {
         Some(target) => {
             target.install(restored).await?;
@@ -74,18 +80,17 @@ pub(super) async fn run(
     });
     Ok(Answer {
         text: lines.join("\n") + "\n",
-        healthy: true,
+        healthy: !args.dry_run || snapshot.missing_objects.is_empty(),
     })
 }
 
 fn describe_kept(snapshot: &Snapshot, restored: &Restored) -> Vec<String> {
     let (image, offsets) = (&snapshot.image, &restored.offsets);
-    let taken = DateTime::from_timestamp_millis(snapshot.taken_ms()).unwrap_or_default();
     let mut lines = vec![
         format!("cluster: {}", image.cluster_id),
         format!(
             "recovery point: {} (metadata index {})",
-            taken.to_rfc3339_opts(SecondsFormat::Secs, true),
+            time(snapshot.taken_ms()),
             image.index
         ),
         format!(
@@ -98,30 +103,49 @@ fn describe_kept(snapshot: &Snapshot, restored: &Restored) -> Vec<String> {
             offsets.group_count()
         ),
     ];
-    for (name, id) in image.topic_ids.iter() {
-        for ((_, partition), state) in image.replica_states.range((*id, 0)..=(*id, u32::MAX)) {
-            lines.extend(state.remote.map(|remote| {
-                let (start, end) = (remote.start, remote.end());
-                format!("  {name}-{partition}: log start {start}, log end {end}")
+    let backup = snapshot.backup().unwrap_or_default();
+    for topic in image
+        .topic_ids
+        .values()
+        .filter_map(|id| image.topics.get(id))
+    {
+        for number in 0..topic.partitions.len() as u32 {
+            let remote = image
+                .replica_state(topic.id, number)
+                .and_then(|it| it.remote);
+            let backed_up = backup.get(&(topic.id, number)).map(|it| &it.offsets);
+            let start = remote.map(|it| it.start).or(backed_up.map(|it| it.start));
+            let end = remote.map(|it| it.end()).max(backed_up.map(|it| it.end));
+            lines.extend(start.zip(end).map(|(start, end)| {
+                format!(
+                    "  {}-{number}: log start {start}, log end {end}",
+                    topic.name
+                )
             }));
         }
     }
     lines
 }
 
-fn describe_lost(
-    snapshot: &Snapshot,
-    restored: &Restored,
-    unreadable: &[(TopicId, u32)],
-) -> Vec<String> {
-    let image = &snapshot.image;
+fn time(ms: i64) -> String {
+    let time = DateTime::from_timestamp_millis(ms).unwrap_or_default();
+    time.to_rfc3339_opts(SecondsFormat::Secs, true)
+}
+
+fn partition_name(image: &MetadataImage, (topic, number): (TopicId, u32)) -> String {
+    format!(
+        "{}-{number}",
+        image.topics.get(&topic).map_or("", |it| &it.name)
+    )
+}
+
+fn describe_lost_without_backup(image: &MetadataImage) -> Vec<String> {
     let tiered = image
         .replica_states
         .iter()
         .filter(|(_, state)| state.remote.is_some());
     let tiered = BTreeSet::from_iter(tiered.map(|((topic, _), _)| *topic));
     let mut lost = vec![
-        "records from those log ends on, and all changes after the recovery point".to_owned(),
         "the state of transactions; one may be restored in only some of its partitions".to_owned(),
     ];
     let untiered = image
@@ -131,11 +155,29 @@ fn describe_lost(
     lost.extend(untiered.map(|(name, _)| {
         format!("the records of topic {name}, which was not tiered; it is empty")
     }));
-    lost.extend(unreadable.iter().filter_map(|(topic, partition)| {
-        let name = &image.topics.get(topic)?.name;
-        Some(format!(
-            "the records of {name}-{partition}, whose manifest is missing or corrupt"
-        ))
+    lost
+}
+
+fn describe_lost(snapshot: &Snapshot, restored: &Restored) -> Vec<String> {
+    let image = &snapshot.image;
+    let mut lost =
+        vec!["records from those log ends on, and all changes after the recovery point".to_owned()];
+    match snapshot.backup() {
+        None => lost.extend(describe_lost_without_backup(image)),
+        Some(backup) => lost.extend(backup.iter().filter_map(|(key, it)| {
+            let since = match it.behind_since_ms? {
+                0 => "its first copy was not complete".to_owned(),
+                ms => format!("it is complete only up to {}", time(ms)),
+            };
+            let name = partition_name(image, *key);
+            Some(format!(
+                "the newest records of {name}: {since}, so it may not match the others"
+            ))
+        })),
+    }
+    lost.extend(snapshot.missing_objects.iter().map(|(key, count)| {
+        let name = partition_name(image, *key);
+        format!("records of {name}, of which {count} objects are missing or corrupt")
     }));
     if restored.lowered_offsets > 0 {
         let count = restored.lowered_offsets;

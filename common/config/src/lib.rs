@@ -1,6 +1,7 @@
 //! The configs that Kafka clients read and change: a table of keys each for topics, brokers and groups, and their typed values.
 
 pub mod advice;
+pub mod backup;
 pub mod balancer;
 pub mod config_key;
 pub mod connection_limits;

@@ -157,6 +157,11 @@ pub const TOPIC_KEYS: &[ConfigKey] = &[
 pub const BROKER_KEYS: &[ConfigKey] = &[
     boolean("auto.create.topics.enable", "true", None)
         .documented("Whether a Metadata request for an unknown topic creates the topic."),
+    long(crate::backup::INTERVAL_MS, "0", 0, None)
+        .at_most(86_400_000)
+        .documented("Time between two backups of all topics and offsets to the object store. 20000 keeps the backup less than a minute old. 0 turns it off, and deletes it."),
+    long(crate::backup::RESTORE_SEQUENCE, "0", 0, None)
+        .documented("Read-only. It is set while a restored cluster loads its records from the backup."),
     string(balancer::BROKER_STATE, "active", &["active", "maintenance", "decommission"], None)
         .documented("Per-broker only. In maintenance, the balancer gives the broker no replicas and never replaces its own. With decommission, it cordons and empties the broker."),
     long(balancer::BYTES_PER_SECOND, "10485760", 1, None)

@@ -2,6 +2,13 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
+/// A text of [`FailureKind::ObjectStore`] that goes on with one word, a colon and the finding.
+#[doc(hidden)]
+pub const BACKUP_PREFIX: &str = "backup ";
+/// A text of [`FailureKind::ObjectStore`] about a store that works but gives no guarantee.
+#[doc(hidden)]
+pub const UNSAFE_STORE_PREFIX: &str = "unsafe: ";
+
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FailureKind {
     /// A request to the object store failed.

@@ -98,6 +98,10 @@ impl Level {
     pub const SHARE_EXPIRY: Level = Level(11);
     /// A controller that supports this level answers [`crate::inspection`].
     pub const INSPECTIONS: Level = Level(11);
+    /// From here on snapshots export `offsets` at one index, and the cluster may have a backup.
+    pub const BACKUP: Level = Level(11);
+    /// From here on a promotion stores each partition's cut, and a mirror may be altered or reversed.
+    pub const HANDOVERS: Level = Level(11);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);
 }

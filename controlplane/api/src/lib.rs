@@ -27,6 +27,8 @@ pub mod map;
 pub mod message;
 pub mod metadata_stream;
 pub mod mirror;
+#[doc(hidden)]
+pub mod offsets_export;
 pub mod offsets_topic;
 #[doc(hidden)]
 pub mod owners;

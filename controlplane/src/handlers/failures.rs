@@ -4,7 +4,7 @@ use super::reports::Failures;
 use super::{Backend, Handlers, RaftGroup};
 use crate::meta::MetaState;
 use control_api::calls::{DescribeFailures, Handler, Outcome, ReportFailure};
-use control_api::failures::FailureKind;
+use control_api::failures::{BACKUP_PREFIX, FailureKind, UNSAFE_STORE_PREFIX};
 use control_api::message::ControlError;
 use std::collections::BTreeMap;
 use std::sync::{MutexGuard, PoisonError};
@@ -20,8 +20,9 @@ impl<B: Backend> Handler<ReportFailure> for Handlers<B> {
         if !(self.0).meta(|state| state.image().brokers.contains_key(&call.broker)) {
             return Err(ControlError::UnknownBroker);
         }
-        let text = call.text.chars().take(TEXT_CHARS_MAX).collect();
-        (self.failures()).insert((call.kind, call.broker), (self.0.now(), text));
+        let (subject, text) = subject_of(&call);
+        let text = text.chars().take(TEXT_CHARS_MAX).collect();
+        self.failures().insert(subject, (self.0.now(), text));
         Ok(())
     }
 }
@@ -32,19 +33,38 @@ impl<B: Backend> Handler<DescribeFailures> for Handlers<B> {
         let of_brokers = self.0.meta(|state| self.broker_findings(state));
         let of_owners = self.owner_findings().await?;
         let (now, failures) = (self.0.now(), self.failures());
-        let described = failures.iter().map(|((kind, broker), (at, text))| {
-            let subject = match kind {
-                FailureKind::ObjectStore => {
-                    format!("object store: a request of broker {broker} failed")
-                }
-                FailureKind::Mirror => format!("mirror: a fetch of broker {broker} failed"),
-                FailureKind::DeadLetters => format!("dead letters: broker {broker} dropped some"),
-            };
+        let described = failures.iter().map(|(subject, (at, text))| {
             let seconds = now.saturating_sub(*at).as_secs();
-            (subject, format!("{seconds} s ago: {text}"))
+            (subject.clone(), format!("{seconds} s ago: {text}"))
         });
         Ok(described.chain(of_brokers).chain(of_owners).collect())
     }
+}
+
+/// The phrase under which `status` shows a report, and the rest of its text.
+fn subject_of(ReportFailure { broker, kind, text }: &ReportFailure) -> (String, &str) {
+    let subject = match kind {
+        FailureKind::ObjectStore => {
+            if let Some(rest) = text.strip_prefix(UNSAFE_STORE_PREFIX) {
+                return ("object store: tested".to_owned(), rest);
+            }
+            match text
+                .strip_prefix(BACKUP_PREFIX)
+                .and_then(|it| it.split_once(": "))
+            {
+                Some(("late", rest)) => return ("backup: was late".to_owned(), rest),
+                Some(("incomplete", rest)) => return ("backup: was incomplete".to_owned(), rest),
+                Some(("failed", rest)) => return ("backup: a round failed".to_owned(), rest),
+                Some(("restore", rest)) => {
+                    return (format!("backup: a load of broker {broker} failed"), rest);
+                }
+                _ => format!("object store: a request of broker {broker} failed"),
+            }
+        }
+        FailureKind::Mirror => format!("mirror: a fetch of broker {broker} failed"),
+        FailureKind::DeadLetters => format!("dead letters: broker {broker} dropped some"),
+    };
+    (subject, text)
 }
 
 impl<B: Backend> Handlers<B> {

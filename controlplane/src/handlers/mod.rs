@@ -29,6 +29,7 @@ use crate::limits::{GROUP_PAGE_BYTES, GROUPS_PER_ANSWER_MAX, TRANSACTION_PAGE_BY
 use crate::meta::MetaState;
 use crate::offsets::OffsetsState;
 use crate::offsets::changes::ChangeTracker;
+use crate::offsets::pinned_export::PinnedExport;
 use crate::sessions::Sessions;
 use control_api::calls::{QuorumProgress, Reply};
 use control_api::frame::{META_GROUP, OFFSETS_GROUP};
@@ -150,6 +151,7 @@ pub struct HandlerState {
     monitor: Mutex<Monitor>,
     failures: Mutex<reports::Failures>,
     mirror_reports: Mutex<reports::MirrorReports>,
+    pinned_export: Mutex<Option<PinnedExport>>,
     reported_owners: Mutex<ReportedOwners>,
     pending_growth: PendingGrowth,
     offset_changes: Arc<Mutex<ChangeTracker>>,
@@ -165,6 +167,7 @@ impl HandlerState {
             monitor: Mutex::default(),
             failures: Mutex::default(),
             mirror_reports: Mutex::default(),
+            pinned_export: Mutex::default(),
             reported_owners: Mutex::default(),
             pending_growth: PendingGrowth::default(),
             offset_changes: Arc::default(),

@@ -1,13 +1,16 @@
 //! The calls of tiered storage.
 
-use super::{Backend, Handlers};
+use super::{Backend, Handlers, RaftGroup};
 use crate::command::MetaCommand;
-use crate::offsets::export;
+use crate::offsets::pinned_export::{self, PinnedExport};
+use crate::offsets::{OffsetsState, export};
 use control_api::calls::{
     ChangeTiers, ExportOffsets, Handler, Outcome, RenewStoreClaim, RestoreTopic, TopicResults,
 };
 use control_api::message::ControlError;
-use control_api::tiering::CHANGES_MAX;
+use control_api::offsets_export::ExportStep;
+use control_api::tiering::{CHANGES_MAX, OffsetPage};
+use std::sync::{MutexGuard, PoisonError};
 use tracing::info;
 
 impl<B: Backend> Handler<ChangeTiers> for Handlers<B> {
@@ -40,7 +43,56 @@ impl<B: Backend> Handler<RestoreTopic> for Handlers<B> {
 impl<B: Backend> Handler<ExportOffsets> for Handlers<B> {
     async fn handle(&self, call: ExportOffsets) -> Outcome<ExportOffsets> {
         let bytes_max = self.config().pages.group_bytes;
-        self.scan_offsets(move |state| export::page(state, call.after, bytes_max))
-            .await
+        match ExportStep::of(&call) {
+            None => (self.scan_offsets(move |it| export::page(it, call.after, bytes_max))).await,
+            Some(ExportStep::Begin { token }) => {
+                let state = self.read_offsets(OffsetsState::clone).await?;
+                // A repeated call may come after the caller has gone on.
+                if self
+                    .pinned_export()
+                    .as_ref()
+                    .is_none_or(|it| it.token != token)
+                {
+                    self.pinned_export()
+                        .replace(PinnedExport::new(token, state));
+                }
+                Ok(OffsetPage::default())
+            }
+            Some(ExportStep::Page { token, number }) => self.pinned_page(token, number).await,
+            Some(_) => Err(ControlError::UnsupportedVersion),
+        }
+    }
+}
+
+impl<B: Backend> Handlers<B> {
+    fn pinned_export(&self) -> MutexGuard<'_, Option<PinnedExport>> {
+        let pinned = self.0.state().pinned_export.lock();
+        pinned.unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn pinned_page(&self, token: u64, number: u32) -> Outcome<ExportOffsets> {
+        self.0.require_leader(RaftGroup::Offsets)?;
+        let number = number as usize;
+        let found = self.pinned_export().as_ref().and_then(|pinned| {
+            let cursor = pinned
+                .cursors
+                .get(number)
+                .filter(|_| pinned.token == token)?;
+            Some((pinned.state.clone(), cursor.clone()))
+        });
+        let gone = || ControlError::InvalidRequest("the export has ended".to_owned());
+        let (state, cursor) = found.ok_or_else(gone)?;
+        let bytes_max = self.config().pages.group_bytes;
+        let paging = move || pinned_export::page(&state, cursor, bytes_max);
+        let page = self.0.run_blocking(paging).await?;
+        let mut pinned = self.pinned_export();
+        if page.entries.0.is_empty() {
+            pinned.take_if(|it| it.token == token);
+        } else if let Some(own) = pinned.as_mut().filter(|it| it.token == token)
+            && own.cursors.len() == number + 1
+        {
+            own.cursors.push(page.next);
+        }
+        Ok(page.entries)
     }
 }

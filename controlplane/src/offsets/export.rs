@@ -4,6 +4,8 @@ use super::{Committed, OffsetsState, committed_offset};
 use control_api::groups::Authority;
 use control_api::level::Level;
 use control_api::message::CommittedOffset;
+use control_api::offsets_export::ExtraEntry;
+use control_api::share::ShareReset;
 use control_api::tiering::{OffsetKey, OffsetPage};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -47,6 +49,17 @@ pub(crate) fn import<'a>(
         ..OffsetsState::default()
     };
     for (group, one) in offsets {
+        if let Some(extra) = ExtraEntry::decode(&one) {
+            if let ExtraEntry::ShareStart { partition, start } = extra {
+                let reset = ShareReset {
+                    starts: vec![(partition, start)],
+                    deleted_topics: Vec::new(),
+                };
+                // The exported state was within the limits.
+                let _ = state.reset_shares(group, Authority::default(), &reset);
+            }
+            continue;
+        }
         let committed = Committed {
             offset: one.offset,
             leader_epoch: one.leader_epoch,

@@ -17,6 +17,7 @@ mod image;
 mod members;
 pub(crate) mod ownership;
 mod packed;
+pub(crate) mod pinned_export;
 mod roster;
 mod share;
 mod staged;

@@ -140,6 +140,10 @@ impl ShareStore {
         entries.map(|(partition, entry)| entry.summary(*partition))
     }
 
+    pub(super) fn group_names(&self) -> impl Iterator<Item = &str> {
+        self.groups.keys().map(|it| &**it)
+    }
+
     pub(super) fn view(&self, group: &str) -> Option<ShareView> {
         self.groups.get(group).cloned().map(ShareView)
     }

@@ -1,6 +1,7 @@
 //! Checks on tiered storage that need the feature level or a topic's other configs.
 
 use crate::meta::config_items;
+use config_tables::backup;
 use config_tables::topic_config::{
     REMOTE_STORAGE_ENABLE, check_tiering, check_tiering_defaults, enables_tiering,
 };
@@ -28,6 +29,25 @@ pub(super) fn check(
     let no_defaults = Configs::new();
     let defaults = image.broker_configs.get(&None).unwrap_or(&no_defaults);
     check_tiering(current, wanted, defaults).map_err(ControlError::InvalidConfig)
+}
+
+pub(super) fn check_backup(
+    level: Level,
+    resource: &ConfigResource,
+    operation: &ConfigOperation,
+) -> Result<(), ControlError> {
+    let (ConfigOperation::Set(name, _), ConfigResource::Broker(broker)) = (operation, resource)
+    else {
+        return Ok(());
+    };
+    let text = match broker {
+        _ if !name.starts_with(backup::KEY_PREFIX) => return Ok(()),
+        _ if name == backup::RESTORE_SEQUENCE => format!("only a restore sets {name}"),
+        _ if level < Level::BACKUP => format!("{name} needs feature level {}", Level::BACKUP),
+        Some(_) => format!("{name} cannot be set for a single broker"),
+        None => return Ok(()),
+    };
+    Err(ControlError::InvalidConfig(text))
 }
 
 pub(super) fn check_change(

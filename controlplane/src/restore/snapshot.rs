@@ -10,7 +10,10 @@ use crate::raft::offline::StoppedGroup;
 use anyhow::{Context, ensure};
 use control_api::image::MetadataImage;
 use control_api::message::CommittedOffset;
+use control_api::offsets_export::ExtraEntry;
+use control_api::share::PartitionId;
 use control_api::tiering::OffsetPage;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The states that the controllers start with.
@@ -28,15 +31,35 @@ impl Restored {
         pages: &[OffsetPage],
         restored_ms: i64,
     ) -> anyhow::Result<Restored> {
+        Restored::with_backup(image, pages, &BTreeMap::new(), restored_ms)
+    }
+
+    /// As [`Restored::new`], with the log ends that a backup restores.
+    pub fn with_backup(
+        image: &MetadataImage,
+        pages: &[OffsetPage],
+        backup_ends: &BTreeMap<PartitionId, i64>,
+        restored_ms: i64,
+    ) -> anyhow::Result<Restored> {
+        let end_of = |(topic, number): PartitionId| {
+            // The offsets may have been read after the image.
+            image.topics.get(&topic)?.partitions.get(number as usize)?;
+            let remote = image.replica_state(topic, number).and_then(|it| it.remote);
+            let backup_end = backup_ends.get(&(topic, number)).copied();
+            Some(remote.map(|it| it.end()).max(backup_end).unwrap_or(0))
+        };
         let mut lowered_offsets = 0;
         let groups = pages.iter().flat_map(|page| &page.0);
         let all = groups.flat_map(|(group, all)| all.iter().map(move |it| (group.as_str(), it)));
         let kept = all.filter_map(|(group, committed)| {
-            // The offsets were read after the image.
-            let topic = image.topics.get(&committed.topic)?;
-            topic.partitions.get(committed.partition as usize)?;
-            let state = image.replica_state(committed.topic, committed.partition);
-            let end = state.and_then(|it| it.remote).map_or(0, |it| it.end());
+            if let Some(extra) = ExtraEntry::decode(committed) {
+                let ExtraEntry::ShareStart { partition, start } = extra else {
+                    return None;
+                };
+                let start = start.min(end_of(partition)?);
+                return Some((group, ExtraEntry::ShareStart { partition, start }.encode()));
+            }
+            let end = end_of((committed.topic, committed.partition))?;
             let mut restored = CommittedOffset {
                 timestamp_ms: restored_ms,
                 ..committed.clone()

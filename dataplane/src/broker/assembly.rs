@@ -23,6 +23,7 @@ use crate::shard::mesh::{Receiver, Sender, inbox};
 use crate::shard::message::{ControlMessage, Message};
 use crate::shard::placement::Placement;
 use crate::shard::{Shard, ShardParts};
+use crate::tiering::backup;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use control_api::message::BrokerRegistration;
@@ -75,6 +76,7 @@ pub struct ShardSeat<I: Io> {
     pub synced_segments: SyncedSegments,
     common: Common<I>,
     inbox: Receiver<Message<I>>,
+    backup: backup::Channels,
 }
 
 struct Common<I: Io> {
@@ -151,8 +153,12 @@ impl<I: Io> Assembly<I> {
             opening: opening.clone(),
             stored_index: Arc::new(AtomicU64::new(stored.index)),
         };
-        let shards = inboxes.into_iter().enumerate();
-        let shards = shards.map(|(index, inbox)| ShardSeat {
+        let shards = inboxes
+            .into_iter()
+            .zip(backup::channels(peers.len()))
+            .enumerate();
+        let shards = shards.map(|(index, (inbox, backup))| ShardSeat {
+            backup,
             id: ShardId(index),
             synced_segments: SyncedSegments::default(),
             common: common.clone(),
@@ -272,6 +278,7 @@ impl<I: Io> ShardSeat<I> {
             server.accept(sockets, shape.connections_max);
         }
         let shard = server.shard.clone();
+        backup::start(&shard, self.backup);
         if let Some(wanted) = shape.settings.write_caching.filter(|_| id.0 == 0) {
             io.spawn(write_caching::set(shard.clone(), wanted));
         }

@@ -51,6 +51,7 @@ impl Finding {
 /// A missing setting, or a port or directory that is in use, is only a warning: a host may be checked before it is configured, or while
 /// its broker runs.
 pub fn run(settings: &Settings) -> anyhow::Result<()> {
+    let upload_options = settings.upload_options()?;
     let mut config = settings.resolve_partial()?;
     config.fit_tail();
     let report =
@@ -70,7 +71,8 @@ pub fn run(settings: &Settings) -> anyhow::Result<()> {
         findings.extend(config.external_journal_dir().map(|it| journal(it, data)));
     }
     findings.extend(
-        (config.object_store.as_ref()).map(|it| tiered_store(it, settings.data.as_deref())),
+        (config.object_store.as_ref())
+            .map(|it| tiered_store(it, &upload_options, settings.data.as_deref())),
     );
     let advice = Some("remove the setting, or add what it needs");
     let unused = config.security.unused_settings.iter();
@@ -120,13 +122,17 @@ fn backend(report: &HostReport) -> Finding {
     }
 }
 
-fn tiered_store(store: &StoreConfig, data: Option<&Path>) -> Finding {
+fn tiered_store(
+    store: &StoreConfig,
+    options: &crate::io::objects::client::UploadOptions,
+    data: Option<&Path>,
+) -> Finding {
     let what = "object store";
     // The check of the data directory reports an image that cannot be read.
     let cluster = data
         .and_then(|it| load_image(it).ok()?)
         .map(|it| it.cluster_id);
-    match object_store::probe(store) {
+    match object_store::probe(store, options) {
         Ok(Some(owner)) if cluster.is_some_and(|it| !it.is_empty() && it != owner) => Finding::new(
             what,
             format!("{store} belongs to another cluster, {owner}"),

@@ -243,6 +243,11 @@ impl Settings {
         })
     }
 
+    /// For [`super::run_with`].
+    pub fn upload_options(&self) -> anyhow::Result<crate::io::objects::client::UploadOptions> {
+        self.object_store.upload_options()
+    }
+
     fn journal_dir(&self) -> anyhow::Result<Option<PathBuf>> {
         Ok(match &self.journal_dir {
             None => self.data.as_ref().map(|data| data.join("journal")),

@@ -14,6 +14,7 @@ mod moved_fields;
 pub mod object_store;
 mod reserve;
 pub mod restore;
+mod restore_check;
 mod secure;
 mod sizing;
 pub mod smoke;
@@ -29,7 +30,7 @@ use crate::control::disk_file::{BOOT_FILE, boot_of_host, format_disk, open_disk}
 use crate::control::stray_report::StrayReporter;
 use crate::control::{Controllers, Link, LinkMetrics, TokioDoor, load_image};
 use crate::io::Io;
-use crate::io::objects::client::{StoreClient, StoreThreads};
+use crate::io::objects::client::{StoreClient, StoreThreads, UploadOptions};
 use crate::io::ring::RingIo;
 use crate::limits::*;
 use crate::log::journal::JournalConfig;
@@ -65,7 +66,12 @@ const BLOCKING_THREAD_KEPT: Duration = Duration::from_secs(100 * 365 * 86_400);
 const LISTEN_BACKLOG: u32 = 4096;
 
 /// Runs a broker until SIGTERM or SIGINT; everything is flushed when it returns.
-pub fn run(mut config: BrokerConfig) -> anyhow::Result<()> {
+pub fn run(config: BrokerConfig) -> anyhow::Result<()> {
+    run_with(config, &UploadOptions::default())
+}
+
+/// As [`run`], for an object store that demands more of each upload.
+pub fn run_with(mut config: BrokerConfig, uploads: &UploadOptions) -> anyhow::Result<()> {
     // Before any thread is started: they inherit the blocked signals.
     let termination = ring::signals::termination().context("cannot install the signal handlers")?;
     ring::allocations::limit_kept_memory();
@@ -179,7 +185,7 @@ pub fn run(mut config: BrokerConfig) -> anyhow::Result<()> {
         ring: &ring_config,
         files_max: segment_files_max(open_files, config.sizing.shards),
     };
-    let started = start_shards(&config, &places, shards, &metrics);
+    let started = start_shards(&config, uploads, &places, shards, &metrics);
     // Nobody has appended anything yet.
     let threads = started.inspect_err(|_| tails.iter().for_each(KeptTails::remove))?;
     give_back_freed_memory()?;
@@ -334,6 +340,7 @@ fn draw_id() -> io::Result<[u8; 16]> {
 /// Starts every shard on a thread of its own and waits until each can serve, or the first cannot.
 fn start_shards(
     config: &BrokerConfig,
+    uploads: &UploadOptions,
     places: &Places<'_>,
     seats: Vec<ShardSeat<RingIo>>,
     metrics: &Metrics,
@@ -343,7 +350,7 @@ fn start_shards(
     let tails_removed =
         tail_watch::register_counter(&metrics.registry).context("cannot register the metrics")?;
     let store_threads = StoreThreads::for_broker(seats.len(), config.sizing.budgets.remote_reads);
-    let open_store = |store| StoreClient::open(store, store_threads);
+    let open_store = |store| StoreClient::open_with(store, uploads, store_threads);
     let store = config.object_store.as_ref().map(open_store).transpose();
     let store = store.context("cannot use --tiered-store")?;
     for seat in seats {

@@ -8,7 +8,9 @@ use clap::Args;
 use clap::builder::BoolishValueParser;
 use process_support::parse;
 
-use crate::io::objects::client::{AccessKeys, StoreClient, StoreConfig, StoreThreads};
+use crate::io::objects::client::{
+    AccessKeys, StoreClient, StoreConfig, StoreThreads, UploadOptions,
+};
 use crate::io::objects::{Cause, ObjectStore, StoreError};
 use crate::log::remote::snapshot::{OWNER, decode_owner};
 use crate::log::remote::store::corrupt;
@@ -48,9 +50,57 @@ pub struct StoreSettings {
     #[arg(value_parser = BoolishValueParser::new())]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     tiered_instance_credentials: Option<bool>,
+    /// Server-side encryption to request for each object [default: the bucket's]
+    #[arg(
+        long,
+        global = true,
+        env = "MILLRACE_TIERED_ENCRYPTION",
+        value_name = "KIND"
+    )]
+    #[arg(value_parser = ["AES256", "aws:kms", "aws:kms:dsse"])]
+    tiered_encryption: Option<String>,
+    /// Id or ARN of the KMS key; it implies the encryption aws:kms [default: the account's key for S3]
+    #[arg(
+        long,
+        global = true,
+        env = "MILLRACE_TIERED_KMS_KEY",
+        value_name = "KEY"
+    )]
+    tiered_kms_key: Option<String>,
+    /// Send a SHA-256 checksum with each object, as a bucket with Object Lock demands
+    #[arg(
+        long,
+        global = true,
+        env = "MILLRACE_TIERED_CHECKSUMS",
+        value_name = "BOOL"
+    )]
+    #[arg(value_parser = BoolishValueParser::new())]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    tiered_checksums: Option<bool>,
 }
 
 impl StoreSettings {
+    /// The variables of the AWS libraries stand in for settings that are not given.
+    pub fn upload_options(&self) -> anyhow::Result<UploadOptions> {
+        let variable = |name| std::env::var(name).ok().filter(|it| !it.is_empty());
+        let mut options = UploadOptions::default();
+        let key = self
+            .tiered_kms_key
+            .clone()
+            .or_else(|| variable("AWS_SSE_KMS_KEY_ID"));
+        options.kms_key = key.map(|it| it.trim().to_owned());
+        options.encryption = (self.tiered_encryption.clone())
+            .or_else(|| variable("AWS_SERVER_SIDE_ENCRYPTION"))
+            .or_else(|| options.kms_key.as_ref().map(|_| "aws:kms".to_owned()));
+        let is_requested = || variable("AWS_CHECKSUM_ALGORITHM").is_some();
+        options.has_checksums = self.tiered_checksums.unwrap_or_else(is_requested);
+        ensure!(
+            options.kms_key.is_none() || options.encryption.as_deref() != Some("AES256"),
+            "--tiered-kms-key needs --tiered-encryption aws:kms or aws:kms:dsse"
+        );
+        Ok(options)
+    }
+
     pub fn resolve(&self) -> anyhow::Result<Option<StoreConfig>> {
         let store = self.tiered_store.as_deref();
         let text = store.and_then(Path::to_str).unwrap_or_default().trim();
@@ -144,9 +194,12 @@ fn parse_keys(text: &str) -> anyhow::Result<AccessKeys> {
 }
 
 /// Creates, reads, lists and deletes one small object. Returns the id of the cluster that the store belongs to.
-pub(super) fn probe(config: &StoreConfig) -> Result<Option<String>, StoreError> {
+pub(super) fn probe(
+    config: &StoreConfig,
+    options: &UploadOptions,
+) -> Result<Option<String>, StoreError> {
     const DIRECTORY: &str = "millrace-check";
-    let store = StoreClient::open(config, StoreThreads::FEW)
+    let store = StoreClient::open_with(config, options, StoreThreads::FEW)
         .map_err(|error| Cause::Unavailable.error(error))?;
     let part = format!("{:016x}", RandomState::new().hash_one(DIRECTORY));
     let name = format!("{DIRECTORY}/{part}");

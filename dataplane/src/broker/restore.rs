@@ -1,21 +1,26 @@
 //! Reads a cluster's newest metadata snapshot from its object store, and takes the store over for the restored cluster.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::ops::Range;
 
 use anyhow::{Context, bail, ensure};
+use config_tables::backup::RESTORE_SEQUENCE;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use control_api::secret::Secret;
+use control_api::share::PartitionId;
 use control_api::tiering::{OffsetPage, StoreClaim, StoreClaims};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::object_store::read_owner;
+use super::restore_check::ObjectCheck;
 use crate::io::objects::{Cause, ObjectStore, StoreError};
-use crate::log::remote::format::{Directory, Kind, Manifest};
 use crate::log::remote::snapshot::{
     StoredClaim, StoredImage, claim_name, claims_directory, decode_page, parse_sequence,
 };
 use crate::log::remote::store::corrupt;
+use crate::messages::catalog::{BackupNames, Catalog};
 
 const REQUESTS_IN_FLIGHT: usize = 32;
 /// A running cluster makes a claim within two intervals and this.
@@ -29,43 +34,105 @@ pub struct Snapshot {
     pub missing_users: usize,
     /// Why newer snapshots could not be used.
     pub skipped: Vec<StoreError>,
+    /// The partitions whose objects are not all in the store, and how many each lacks.
+    pub missing_objects: BTreeMap<PartitionId, usize>,
+    catalog: Option<Catalog>,
     claim: StoredClaim,
     /// That of the newest claim in the store.
     last_sequence: u64,
 }
 
+/// What the backup restores of one partition.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct BackedUp {
+    pub offsets: Range<i64>,
+    /// `None` if it is as of the snapshot's cut. Otherwise the time of the last cut that it has
+    /// reached, or 0.
+    pub behind_since_ms: Option<i64>,
+}
+
 impl Snapshot {
-    /// Reads the newest one that is intact. Without a secret, it leaves the users out.
+    /// Reads the newest one whose objects are all there, or else the newest of those that lack the
+    /// fewest. Without a secret, it leaves the users out.
     pub async fn read(store: &dyn ObjectStore, secret: Option<&Secret>) -> anyhow::Result<Self> {
         let cluster = read_owner(store).await?;
         let cluster = cluster.context(
             "it has no object `owner`; check the bucket and the prefix, or write the cluster id into that object if it was deleted",
         )?;
-        let (sequences, mut skipped) = (claim_sequences(store, &cluster).await?, Vec::new());
+        let sequences = claim_sequences(store, &cluster).await?;
+        let check = ObjectCheck::new(store);
+        let mut skipped = Vec::new();
+        let mut best: Option<Snapshot> = None;
         for sequence in sequences.iter().rev() {
-            let (claim, mut stored, offsets) = match read_parts(store, &cluster, *sequence).await {
+            let mut parts = match read_parts(store, &cluster, *sequence).await {
                 Err(error) if is_lost(&error) => {
                     skipped.push(error);
                     continue;
                 }
                 parts => parts?,
             };
-            secret.map_or(Ok(()), |secret| stored.decrypt_users(secret))?;
-            return Ok(Snapshot {
-                missing_users: stored
-                    .users
-                    .saturating_sub(stored.image.security.users.len()),
-                image: stored.image,
-                offsets,
-                skipped,
-                claim,
-                last_sequence: sequences[sequences.len() - 1],
-            });
+            let missing_objects = check
+                .missing(&parts.stored.image, parts.catalog.as_ref())
+                .await?;
+            let missing: usize = missing_objects.values().sum();
+            // One from before the backup began lacks fewer objects only because it needs fewer.
+            let is_better = |best: &Snapshot| {
+                missing < best.missing_objects.values().sum()
+                    && (best.catalog.is_none()
+                        || parts
+                            .catalog
+                            .as_ref()
+                            .is_some_and(|it| it.recovery_point_ms() > 0))
+            };
+            if best.as_ref().is_none_or(is_better) {
+                secret.map_or(Ok(()), |secret| parts.stored.decrypt_users(secret))?;
+                let image = parts.stored.image;
+                best = Some(Snapshot {
+                    missing_users: parts
+                        .stored
+                        .users
+                        .saturating_sub(image.security.users.len()),
+                    image,
+                    offsets: parts.offsets,
+                    skipped: skipped.clone(),
+                    missing_objects,
+                    catalog: parts.catalog,
+                    claim: parts.claim,
+                    last_sequence: sequences[sequences.len() - 1],
+                });
+            }
+            if missing == 0 {
+                break;
+            }
+            let text = format!("snapshot {sequence} lacks {missing} objects");
+            skipped.push(Cause::NotFound.error(text));
         }
-        match skipped.first() {
-            Some(error) => bail!("no snapshot of cluster {cluster} is intact: {error}"),
-            None => bail!("it has no snapshot of cluster {cluster}"),
+        match (best, skipped.first()) {
+            (Some(snapshot), _) => Ok(snapshot),
+            (None, Some(error)) => bail!("no snapshot of cluster {cluster} is intact: {error}"),
+            (None, None) => bail!("it has no snapshot of cluster {cluster}"),
         }
+    }
+
+    /// `None` if the cluster had no backup.
+    pub fn backup(&self) -> Option<BTreeMap<PartitionId, BackedUp>> {
+        let catalog = self.catalog.as_ref()?;
+        let behind = BTreeMap::from_iter(catalog.behind());
+        let partitions = catalog.partitions.iter().map(|(key, entry)| {
+            let backed_up = BackedUp {
+                offsets: entry.start..entry.copy.end,
+                behind_since_ms: behind.get(key).map(|it| it.as_of.taken_ms),
+            };
+            (*key, backed_up)
+        });
+        Some(partitions.collect())
+    }
+
+    /// The log ends that the backup restores.
+    pub fn backup_ends(&self) -> BTreeMap<PartitionId, i64> {
+        let partitions = self.backup().into_iter().flatten();
+        partitions.map(|(key, it)| (key, it.offsets.end)).collect()
     }
 
     /// The recovery point.
@@ -114,6 +181,17 @@ impl Snapshot {
         };
         let restored_ms = newest.restored_ms.with_context(running)?;
         ensure!(newest.snapshot == self.claim.snapshot, running());
+        if let Some(catalog) = &self.catalog {
+            let name = BackupNames::new(cluster).restore(sequence);
+            store.create(name.clone(), catalog.encode()).await?;
+            let stored = get(store, name, Catalog::decode).await?;
+            ensure!(
+                stored == *catalog,
+                "another restore has stored its own catalog"
+            );
+            let configs = self.image.broker_configs.entry(None).or_default();
+            configs.insert(RESTORE_SEQUENCE.to_owned(), sequence.to_string());
+        }
         self.image.store_claims = StoreClaims {
             previous: StoreClaim::default(),
             current: newest.claim,
@@ -122,25 +200,22 @@ impl Snapshot {
         Ok(restored_ms)
     }
 
-    /// The partitions with records whose manifest is missing or corrupt.
+    /// The partitions with records whose objects are missing, or whose manifest is corrupt.
     pub async fn unreadable_partitions(
         &self,
         store: &dyn ObjectStore,
     ) -> Result<Vec<(TopicId, u32)>, StoreError> {
-        let states = self.image.replica_states.iter();
-        let tiers = states
-            .filter_map(|(key, state)| Some((*key, state.remote.filter(|it| !it.is_empty())?)));
-        let checks = stream::iter(tiers).map(|(key, remote)| async move {
-            let directory = Directory::of(&self.image.cluster_id, &remote, key.1);
-            let name = directory.object(remote.manifest.id, Kind::Manifest);
-            match get(store, name, Manifest::decode).await {
-                Err(error) if is_lost(&error) => Ok(Some(key)),
-                read => read.map(|_| None),
-            }
-        });
-        let checked: Vec<_> = checks.buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
-        Ok(checked.into_iter().flatten().collect())
+        let check = ObjectCheck::new(store);
+        let missing = check.missing(&self.image, self.catalog.as_ref()).await?;
+        Ok(missing.into_keys().collect())
     }
+}
+
+struct Parts {
+    claim: StoredClaim,
+    stored: StoredImage,
+    offsets: Vec<OffsetPage>,
+    catalog: Option<Catalog>,
 }
 
 /// In ascending order.
@@ -155,17 +230,27 @@ async fn read_parts(
     store: &dyn ObjectStore,
     cluster: &str,
     sequence: u64,
-) -> Result<(StoredClaim, StoredImage, Vec<OffsetPage>), StoreError> {
+) -> Result<Parts, StoreError> {
     let claim = get(store, claim_name(cluster, sequence), StoredClaim::decode).await?;
     let name = |part| claim.snapshot.part_name(cluster, part);
-    let image = get(store, name(0), StoredImage::decode).await?;
+    let mut stored = get(store, name(0), StoredImage::decode).await?;
     let pages =
         stream::iter(1..=claim.snapshot.offset_pages).map(|it| get(store, name(it), decode_page));
-    Ok((
+    let mut offsets: Vec<OffsetPage> = pages.buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
+    let mut catalog = None;
+    if let Some(backup) = stored.backup.take() {
+        let unreadable = |error| corrupt(&name(0), error);
+        catalog = Some(Catalog::decode(&backup.catalog).map_err(unreadable)?);
+        if !backup.last_page.is_empty() {
+            offsets.push(decode_page(&backup.last_page).map_err(unreadable)?);
+        }
+    }
+    Ok(Parts {
         claim,
-        image,
-        pages.buffered(REQUESTS_IN_FLIGHT).try_collect().await?,
-    ))
+        stored,
+        offsets,
+        catalog,
+    })
 }
 
 async fn get<T, E: Display>(

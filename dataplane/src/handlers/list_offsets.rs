@@ -10,7 +10,9 @@ use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::shard::question::Question;
 use crate::task::pace::Pace;
+use futures::{StreamExt, stream};
 use std::collections::{HashMap, HashSet};
+use std::rc::Rc;
 use wire::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
     ListOffsetsTopicResponse,
@@ -26,6 +28,17 @@ pub(crate) const VERSIONS: Versions = 1..=11;
 /// Everything, or what is committed.
 const ISOLATION_LEVELS: [i8; 2] = [0, 1];
 
+/// Each may load a block from the object store (KIP-1075).
+const SEARCHES_IN_FLIGHT: usize = 16;
+
+/// A search by time in a tiered partition, and the place of its result in the response.
+struct Search<I: Io> {
+    topic_index: usize,
+    partition_index: usize,
+    route: Rc<TopicRoute<I>>,
+    partition: ListOffsetsPartition,
+}
+
 pub(crate) async fn handle<I: Io>(
     shard: &Shard<I>,
     context: &RequestContext<'_>,
@@ -36,7 +49,9 @@ pub(crate) async fn handle<I: Io>(
     let repeated = repeated_partitions(request, &mut pace).await;
     // What is named twice is answered once.
     let mut refused = HashSet::new();
+    let isolation = Isolation::of_level(request.isolation_level);
     let mut listed = Vec::with_capacity(request.topics.len());
+    let mut searches = Vec::new();
     for topic in &request.topics {
         // Looked up once: the name may be as long as all of its partitions together.
         let topic_number = repeated.topics[topic.name];
@@ -58,15 +73,26 @@ pub(crate) async fn handle<I: Io>(
             } else if !ISOLATION_LEVELS.contains(&request.isolation_level) {
                 Err(ErrorCode::UnknownServerError)
             } else {
-                let isolation = Isolation::of_level(request.isolation_level);
-                list(
-                    shard,
-                    route.as_deref(),
-                    &partition,
-                    isolation,
-                    context.version(),
-                )
-                .await
+                let tiered = route.as_ref().filter(|it| it.config.tiering.is_enabled);
+                let is_search = matches!(partition.timestamp, 0.. | OffsetQuery::MAX_TIMESTAMP);
+                if let Some(route) = tiered.filter(|_| is_search) {
+                    searches.push(Search {
+                        topic_index: listed.len(),
+                        partition_index: partitions.len(),
+                        route: route.clone(),
+                        partition,
+                    });
+                    Ok(ListedOffset::NONE)
+                } else {
+                    list(
+                        shard,
+                        route.as_deref(),
+                        &partition,
+                        isolation,
+                        context.version(),
+                    )
+                    .await
+                }
             };
             partitions.push(partition_response(
                 number,
@@ -77,6 +103,25 @@ pub(crate) async fn handle<I: Io>(
         if !partitions.is_empty() {
             listed.push((topic.name, partitions));
         }
+    }
+    let stale = Staleness::of(&shard.services);
+    let version = context.version();
+    let searching = stream::iter(searches).map(async |search: Search<I>| {
+        let result = list(
+            shard,
+            Some(&search.route),
+            &search.partition,
+            isolation,
+            version,
+        )
+        .await;
+        (search, result)
+    });
+    let mut searching = searching.buffer_unordered(SEARCHES_IN_FLIGHT);
+    while let Some((search, result)) = searching.next().await {
+        let result = result.map_err(|it| stale.of_partition(it));
+        listed[search.topic_index].1[search.partition_index] =
+            partition_response(search.partition.partition_index, result, version);
     }
     let topics: Vec<ListOffsetsTopicResponse<'_>> = listed
         .iter()

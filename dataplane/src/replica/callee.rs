@@ -6,14 +6,14 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use control_api::codec;
+use control_api::codec::{self, Format};
 use control_api::level::Level;
 use control_api::transactions::calls::{BrokerRequest, BrokerResponse};
 use wire::ErrorCode;
 
 use super::call_frame::{self, CallReader, Received};
 use super::link::Link;
-use super::probe::{self, AnyRequest};
+use super::probe::{self, AnyRequest, ExtraRequest};
 use super::receiver::StreamError;
 use crate::io::{Gather, Io};
 use crate::partition::batch_admission::Author;
@@ -84,9 +84,19 @@ impl<I: Io> Callee<I> {
                     };
                     self.begin(request, responses);
                 }
-                AnyRequest::Extra(request) => {
-                    let response = probe::respond(&self.shard.services, request);
+                AnyRequest::Extra(ExtraRequest::Probe { broker, topics }) => {
+                    let response = probe::respond(&self.shard.services, broker, &topics);
                     responses.add(number, self.level(), &response);
+                }
+                AnyRequest::Extra(ExtraRequest::Backup(request)) => {
+                    let callee = self.clone();
+                    let responses = Rc::downgrade(responses);
+                    self.shard.io.spawn(async move {
+                        let response = callee.shard.backup.ask_shards(&request).await;
+                        if let Some(responses) = responses.upgrade() {
+                            responses.add(number, callee.level(), &response);
+                        }
+                    });
                 }
             }
         }
@@ -168,7 +178,7 @@ async fn handle<I: Io>(shard: &Shard<I>, request: BrokerRequest) -> BrokerRespon
 }
 
 impl Responses {
-    fn add(&self, number: u64, level: Level, response: &BrokerResponse) {
+    fn add(&self, number: u64, level: Level, response: &impl Format) {
         let body = codec::encode_at(level, response);
         call_frame::write(number, &body, &mut self.bytes.borrow_mut());
         self.added.notify();

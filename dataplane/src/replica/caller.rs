@@ -16,7 +16,7 @@ use super::receiver::StreamError;
 use crate::io::{Gather, Io};
 use crate::limits::SEND_BYTES_MAX;
 use crate::shard::Shard;
-use crate::shard::broker_calls::CallQueue;
+use crate::shard::broker_calls::{AnyResponse, CallQueue};
 use crate::task::select;
 
 /// The pause after a failure doubles from the first of these to the second. Requests wait in the queue meanwhile.
@@ -116,7 +116,7 @@ impl<I: Io> Caller<I> {
     async fn receive(&self, link: &Link<I>) -> StreamError {
         let mut reader = CallReader::new(link);
         loop {
-            match reader.next().await {
+            match reader.next::<AnyResponse>().await {
                 Ok(response) => self.queue.complete(response.number, response.message),
                 Err(error) => return error,
             }

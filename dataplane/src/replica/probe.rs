@@ -1,7 +1,8 @@
-//! The probe that a broker sends to the other brokers while it reaches no controller.
+//! The calls between brokers from feature level 11 on: those of the backup, and the probe.
 //!
-//! The response says whether the sender was fenced, so that it stops coordinating, and which of the
-//! topics that it leads were deleted, so that it stops accepting records for them.
+//! A broker probes the others while it reaches no controller. The response says whether the sender
+//! was fenced, so that it stops coordinating, and which of the topics that it leads were deleted, so
+//! that it stops accepting records for them.
 
 use std::rc::Rc;
 
@@ -14,7 +15,8 @@ use futures::future::select_ok;
 use wire::ErrorCode;
 
 use crate::io::Io;
-use crate::shard::broker_calls::{Class, PendingCall};
+use crate::messages::backup::{BackupRequest, BackupResponse};
+use crate::shard::broker_calls::{APPEND_BYTES_MAX, CallError, Class, PendingCall};
 use crate::shard::services::Services;
 use crate::task::select;
 
@@ -36,11 +38,13 @@ pub(super) enum ExtraRequest {
         broker: RegisteredBroker,
         topics: Vec<TopicId>,
     },
+    Backup(BackupRequest),
 }
 
 control_api::formats! {
     enum ExtraRequest {
         182 Probe { broker: RegisteredBroker, topics: Vec<TopicId> },
+        180 Backup(BackupRequest),
     }
 }
 
@@ -69,8 +73,29 @@ impl Format for AnyRequest {
     }
 }
 
-pub(super) fn respond<I: Io>(services: &Services<I>, request: ExtraRequest) -> BrokerResponse {
-    let ExtraRequest::Probe { broker, topics } = request;
+/// Sends a request of the backup's coordinator to all shards of another broker.
+pub(crate) async fn call_for_backup<I: Io>(
+    services: &Services<I>,
+    broker: BrokerId,
+    request: &BackupRequest,
+) -> Result<BackupResponse, CallError> {
+    let level = services.image().feature_level;
+    let body = codec::encode_at(level, &ExtraRequest::Backup(request.clone()));
+    if body.len() > APPEND_BYTES_MAX {
+        return Err(CallError::TooLarge);
+    }
+    let calls = &services.transaction_router.broker_calls;
+    calls
+        .enqueue(broker, Class::ShareGroups, body)?
+        .backup_response()
+        .await
+}
+
+pub(super) fn respond<I: Io>(
+    services: &Services<I>,
+    broker: RegisteredBroker,
+    topics: &[TopicId],
+) -> BrokerResponse {
     let image = services.image();
     let record = image.brokers.get(&broker.id);
     let is_fenced = record.is_some_and(|it| it.epoch == broker.epoch && it.fenced);

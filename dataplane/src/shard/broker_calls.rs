@@ -4,11 +4,12 @@
 //! holds an Admit until earlier markers are written.
 
 use crate::io::Instant;
+use crate::messages::backup::BackupResponse;
 use crate::task::calls::{Call, CallId, Calls, OpenCount};
 use crate::task::event::Event;
 use crate::task::log_limit::LogLimit;
 use config_tables::topic_config::BATCH_BYTES_MAX;
-use control_api::codec;
+use control_api::codec::{self, CodecError, Format, Kind, Tag};
 use control_api::ids::BrokerId;
 use control_api::level::Level;
 use control_api::transactions::calls::{BrokerRequest, BrokerResponse};
@@ -50,7 +51,38 @@ pub(crate) enum CallError {
     TimedOut,
 }
 
-type Outcome = Result<BrokerResponse, CallError>;
+type Outcome = Result<AnyResponse, CallError>;
+
+/// Any response on a call stream. [`BrokerResponse`] is released and cannot grow.
+#[derive(Debug, PartialEq)]
+pub(crate) enum AnyResponse {
+    Released(BrokerResponse),
+    Backup(Box<BackupResponse>),
+}
+
+impl From<BrokerResponse> for AnyResponse {
+    fn from(response: BrokerResponse) -> Self {
+        AnyResponse::Released(response)
+    }
+}
+
+impl Format for AnyResponse {
+    const KINDS: &'static [Kind] = BrokerResponse::KINDS;
+
+    fn write(&self, level: Level, bytes: Vec<u8>) -> Vec<u8> {
+        match self {
+            Self::Released(response) => response.write(level, bytes),
+            Self::Backup(response) => response.write(level, bytes),
+        }
+    }
+
+    fn read(tag: Tag, archive: &[u8]) -> Result<Self, CodecError> {
+        match tag.kind == BackupResponse::KINDS[0].kind {
+            true => BackupResponse::read(tag, archive).map(|it| Self::Backup(Box::new(it))),
+            false => BrokerResponse::read(tag, archive).map(Self::Released),
+        }
+    }
+}
 
 /// Requests that share limits. Markers are sent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -229,10 +261,10 @@ impl CallQueue {
     }
 
     /// Delivers a response. One for a call that was given up is dropped.
-    pub(crate) fn complete(&self, number: u64, response: BrokerResponse) {
+    pub(crate) fn complete(&self, number: u64, response: impl Into<AnyResponse>) {
         let waiting = self.waiting.borrow_mut().remove(&number);
         if let Some((table, id)) = waiting {
-            table.complete(id, Ok(response));
+            table.complete(id, Ok(response.into()));
         }
     }
 
@@ -254,8 +286,18 @@ impl CallQueue {
 }
 
 impl PendingCall {
-    pub(crate) async fn response(&mut self) -> Outcome {
-        (&mut self.call).await
+    pub(crate) async fn response(&mut self) -> Result<BrokerResponse, CallError> {
+        match (&mut self.call).await? {
+            AnyResponse::Released(response) => Ok(response),
+            AnyResponse::Backup(_) => Err(CallError::Unreachable),
+        }
+    }
+
+    pub(crate) async fn backup_response(&mut self) -> Result<BackupResponse, CallError> {
+        match (&mut self.call).await? {
+            AnyResponse::Released(_) => Err(CallError::Unreachable),
+            AnyResponse::Backup(response) => Ok(*response),
+        }
     }
 }
 
@@ -309,8 +351,14 @@ mod tests {
         queue.complete(second.number, BrokerResponse::Failed(3));
         assert!(!first.call.is_ready());
         queue.complete(first.number, BrokerResponse::Failed(1));
-        assert_eq!(first.call.take(), Some(Ok(BrokerResponse::Failed(1))));
-        assert_eq!(second.call.take(), Some(Ok(BrokerResponse::Failed(2))));
+        assert_eq!(
+            first.call.take(),
+            Some(Ok(BrokerResponse::Failed(1).into()))
+        );
+        assert_eq!(
+            second.call.take(),
+            Some(Ok(BrokerResponse::Failed(2).into()))
+        );
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! A shard is one thread, one ring and the partitions that it owns; nothing of it is shared with other threads but through the mesh and the
 //! placement table. What runs on it is above: `server` takes its messages and serves its clients.
 
+pub(crate) mod backup_port;
 pub(crate) mod batches;
 pub(crate) mod broker_calls;
 pub(crate) mod cleaner;
@@ -46,6 +47,7 @@ pub use crate::messages::{
 };
 pub use crate::task::calls;
 
+use self::backup_port::BackupPort;
 use self::broker_calls::BrokerCalls;
 use self::health_state::{Health, Watermarks};
 use self::held::Held;
@@ -176,6 +178,7 @@ pub struct Shard<I: Io> {
     stored_index: Arc<AtomicU64>,
     /// Tiered partitions whose local retention should not wait for its turn, because more was uploaded.
     pub(crate) retention_due: RefCell<Vec<Weak<Partition<I>>>>,
+    pub(crate) backup: BackupPort,
 }
 
 impl<I: Io> Shard<I> {
@@ -273,6 +276,7 @@ impl<I: Io> Shard<I> {
             reached: parts.reached,
             stored_index: parts.stored_index,
             retention_due: RefCell::default(),
+            backup: BackupPort::default(),
             io: parts.io,
         })
     }

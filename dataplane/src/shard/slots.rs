@@ -56,6 +56,17 @@ pub(super) fn slot<I: Io>(
             let (id, level) = (shard.broker, shard.with_image(|image| image.feature_level));
             let process =
                 (shard.health.registration.get()).map(|epoch| RegisteredBroker { id, epoch });
+            // The leader's epoch must begin after the restored records.
+            let must_load = |image: &_| {
+                shard
+                    .backup
+                    .loads
+                    .must_wait(image, key, record.leader_epoch)
+            };
+            if !partition.leads() && shard.with_image(must_load) {
+                resign(partition, record);
+                return PartitionSlot::NotReady;
+            }
             if level >= Level::RECOVERY
                 && !shard.new_epochs.may_serve(key, partition, record, process)
             {

@@ -1,5 +1,6 @@
 //! One step of a leader's remote tier: expires objects, uploads closed segments, and commits the manifest that results.
 
+use std::cell::Cell;
 use std::ops::Range;
 use std::pin::pin;
 
@@ -7,16 +8,17 @@ use control_api::calls::ChangeTiers;
 use control_api::ids::{LeaderEpoch, RegisteredBroker};
 use control_api::image::MetadataImage;
 use control_api::message::ControlError;
-use control_api::tiering::{RemoteLog, TierChange};
+use control_api::tiering::{ObjectId, RemoteLog, TierChange};
 use futures::StreamExt;
 
 use super::garbage::Garbage;
 use super::ownership::{Ownership, StoreState};
 use crate::io::Io;
 use crate::io::objects::StoreError;
-use crate::log::remote::editor::ManifestEditor;
+use crate::log::remote::editor::{ManifestEditor, StoredManifest};
 use crate::log::remote::expiry::{Expiry, segment_bytes_from};
-use crate::log::remote::format::Directory;
+use crate::log::remote::format::{Directory, Entry};
+use crate::log::remote::source::BatchSource;
 use crate::log::remote::upload::{UploadError, due_end, upload};
 use crate::log::{Offset, ReadError};
 use crate::partition::Partition;
@@ -51,6 +53,17 @@ impl From<UploadError> for JobError {
             UploadError::Read(error) => JobError::Read(error),
         }
     }
+}
+
+/// The finished work of a job that has failed. The next job continues with it.
+pub(super) struct Uncommitted {
+    leader_epoch: LeaderEpoch,
+    generation: u64,
+    /// The committed manifest that it follows.
+    parent: ObjectId,
+    objects: Vec<Entry>,
+    /// With the log start after its expiry.
+    manifest: Option<(StoredManifest, Offset)>,
 }
 
 pub(super) struct Job<'a, I: Io> {
@@ -116,35 +129,92 @@ impl<'a, I: Io> Job<'a, I> {
         mut self,
         ownership: &Ownership<I>,
         garbage: &Garbage<I>,
+        kept: &Cell<Option<Box<Uncommitted>>>,
     ) -> Result<(), JobError> {
-        let (shard, directory) = (self.shard, self.directory.clone());
+        let earlier = kept.take().filter(|it| {
+            it.leader_epoch == self.leader_epoch
+                && it.generation == self.remote.generation
+                && it.parent == self.remote.manifest.id
+        });
+        let mut work = earlier.unwrap_or_else(|| {
+            Box::new(Uncommitted {
+                leader_epoch: self.leader_epoch,
+                generation: self.remote.generation,
+                parent: self.remote.manifest.id,
+                objects: Vec::new(),
+                manifest: None,
+            })
+        });
+        let result = self.advance(ownership, garbage, &mut work).await;
+        kept.set(result.is_err().then_some(work));
+        result
+    }
+
+    async fn advance(
+        &mut self,
+        ownership: &Ownership<I>,
+        garbage: &Garbage<I>,
+        work: &mut Uncommitted,
+    ) -> Result<(), JobError> {
         check_store(ownership).await?;
-        let mut editor =
-            ManifestEditor::open(&shard.partitions.remote, &directory, &self.remote).await?;
+        let mut failure = None;
+        if work.manifest.is_none() {
+            failure = self.store_manifest(work).await?;
+            check_store(ownership).await?;
+        }
+        if let Some((stored, start)) = &work.manifest {
+            self.commit_manifest(stored, *start).await?;
+            garbage.add(stored.garbage.clone());
+        }
+        failure.map_or(Ok(()), Err)
+    }
+
+    /// What was uploaded or expired before a failure gets a manifest too. Returns that failure.
+    async fn store_manifest(
+        &mut self,
+        work: &mut Uncommitted,
+    ) -> Result<Option<JobError>, JobError> {
+        let log = self.partition.log();
+        let tier = &self.shard.partitions.remote;
+        let directory = self.directory.clone();
+        let mut editor = ManifestEditor::open(tier, &directory, &self.remote).await?;
         editor.expire(&mut self.expiry).await?;
-        let failure = self.upload(&mut editor).await.err();
-        // What was uploaded or expired before a failure is committed.
-        let is_unchanged = editor.end().0 == self.remote.manifest.all.end
-            && self.expiry.start.0 == self.remote.start;
-        let failure = match failure {
-            Some(error) if is_unchanged => return Err(error),
-            failure => failure,
-        };
-        if editor.end().0 > self.remote.manifest.all.end {
-            let producers = self
-                .partition
-                .log()
-                .tiered_producers()
-                .encode_producers(editor.end());
+        let epochs = log.epochs();
+        let mut failure = None;
+        if work.objects.is_empty() {
+            failure = self
+                .upload(editor.sequence(), &mut work.objects)
+                .await
+                .err();
+        }
+        if let Some(error) =
+            failure.take_if(|_| work.objects.is_empty() && self.expiry.start.0 == self.remote.start)
+        {
+            return Err(error);
+        }
+        work.objects
+            .iter()
+            .for_each(|it| editor.append(*it, &epochs));
+        if !work.objects.is_empty() {
+            let producers = log.tiered_producers().encode_producers(editor.end());
             editor.replace_producers(producers).await?;
         }
-        let stored = editor.store().await?;
-        check_store(ownership).await?;
+        work.manifest = Some((editor.store().await?, self.expiry.start));
+        Ok(failure)
+    }
+
+    /// Returns once this shard's metadata shows it.
+    async fn commit_manifest(
+        &self,
+        stored: &StoredManifest,
+        start: Offset,
+    ) -> Result<(), JobError> {
+        let shard = self.shard;
         let change = TierChange {
             topic: self.key.topic,
             partition: self.key.partition as u32,
             leader_epoch: self.leader_epoch,
-            start: self.expiry.start.0,
+            start: start.0,
             manifest: Some((self.remote.generation, stored.summary)),
         };
         match commit(shard, vec![change]).await.pop() {
@@ -166,11 +236,12 @@ impl<'a, I: Io> Job<'a, I> {
         {
             return Err(JobError::Outdated);
         }
-        garbage.add(stored.garbage);
-        failure.map_or(Ok(()), Err)
+        Ok(())
     }
 
-    async fn upload(&self, editor: &mut ManifestEditor<'_, I>) -> Result<(), JobError> {
+    /// Adds each object that it has stored. If it can, it ends outside all transactions, so that a
+    /// restore has no half of one.
+    async fn upload(&self, sequence: u64, objects: &mut Vec<Entry>) -> Result<(), JobError> {
         let (tier, log) = (&self.shard.partitions.remote, self.partition.log());
         let Range { start, mut end } = self.to_upload;
         if start >= end {
@@ -181,27 +252,37 @@ impl<'a, I: Io> Job<'a, I> {
             let offsets = (end.0 - start.0) as u128 * u128::from(UPLOAD_BYTES_MAX);
             end = Offset(start.0 + offsets.div_ceil(u128::from(bytes)) as i64);
         }
-        let epochs = log.epochs();
-        let mut objects = pin!(upload(
-            tier,
-            log,
-            &self.directory,
-            editor.sequence(),
-            start..end
-        ));
-        while let Some(object) = objects.next().await {
-            let object = object?;
-            if object.start == start && start.0 > self.remote.end() && !self.remote.is_empty() {
-                tier.store.metrics.gaps.inc();
-                tracing::error!(
-                    partition = %self.partition.identity(), from = self.remote.end(), to = %start,
-                    "the leader lacks records that were never uploaded; consumers skip these offsets"
-                );
+        let source = BatchSource::new(log, is_sole_replica(self.shard, self.key));
+        let mut offsets = start..end;
+        while !offsets.is_empty() {
+            let mut uploads = pin!(upload(tier, &source, &self.directory, sequence, offsets));
+            while let Some(object) = uploads.next().await {
+                tier.store.metrics.gaps.inc_by(source.take_skipped_ranges());
+                let object = object?;
+                if object.start == start && start.0 > self.remote.end() && !self.remote.is_empty() {
+                    tier.store.metrics.gaps.inc();
+                    tracing::error!(
+                        partition = %self.partition.identity(), from = self.remote.end(), to = %start,
+                        "the leader lacks records that were never uploaded; consumers skip these offsets"
+                    );
+                }
+                objects.push(object);
             }
-            editor.append(object, &epochs);
+            let reached = objects.last().map_or(start, Entry::end);
+            let boundary = source.transaction_boundary(reached).await;
+            offsets = reached..boundary.map_err(UploadError::Read)?;
         }
         Ok(())
     }
+}
+
+/// Whether no other broker can repair the partition's log.
+pub(super) fn is_sole_replica<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool {
+    shard.with_image(|image| {
+        let topic = image.topics.get(&key.topic);
+        let record = topic.and_then(|it| it.partitions.get(key.partition as usize));
+        record.is_some_and(|it| it.replicas.len() == 1)
+    })
 }
 
 /// An empty mount point, or the store of another cluster, would accept uploads too.

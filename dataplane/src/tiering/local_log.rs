@@ -2,9 +2,12 @@
 
 use std::cell::Cell;
 
+use wire::{Batch, Records};
+
 use super::ownership::Ownership;
 use crate::io::Io;
 use crate::io::objects::Cause;
+use crate::log::Offset;
 use crate::log::producers::Producers;
 use crate::partition::Partition;
 use crate::shard::Shard;
@@ -53,6 +56,33 @@ pub(super) async fn update<I: Io>(
             .delete_before(partition.earliest_offset())
             .await?;
     }
+    repair(shard, partition).await
+}
+
+/// The start of the first corrupt range that the remote tier has.
+pub(super) fn repairable_offset<I: Io>(partition: &Partition<I>) -> Option<Offset> {
+    let remote = partition.tiering().remote()?;
+    let ranges = partition.log().corruption().corrupt_ranges();
+    let starts = ranges.iter().map(|it| it.start.max(partition.log_start()));
+    let uploaded = remote.start..remote.manifest.all.end;
+    // After an unclean election, a follower may have other records than the store.
+    let start = starts.filter(|it| uploaded.contains(&it.0)).min();
+    start.filter(|_| partition.tiering().continues(&remote))
+}
+
+/// Repairs up to one block of corrupt batches with their uploaded copy.
+async fn repair<I: Io>(shard: &Shard<I>, partition: &Partition<I>) -> anyhow::Result<()> {
+    let reader = partition.tiering().reader(&shard.partitions.remote);
+    let Some((from, reader)) = repairable_offset(partition).zip(reader) else {
+        return Ok(());
+    };
+    let bytes = reader.load(from, from).await?.unwrap_or_default();
+    let records = Records::from_slice(&bytes);
+    // The batches were corrupt before their upload. Consumers get the filler from the store.
+    if Batch::first(&records).is_ok_and(|it| it.header.records_count == 0) {
+        return Ok(());
+    }
+    partition.log().corruption().repair(&records).await?;
     Ok(())
 }
 

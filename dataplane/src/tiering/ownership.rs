@@ -64,9 +64,7 @@ impl<I: Io> Ownership<I> {
         }
         let now = shard.with_image(|it| it.store_claims);
         if before.contain(newest.claim) || now.contain(newest.claim) {
-            self.verified.set(Some(newest));
-            let shown = &store.metrics.snapshot_timestamp;
-            shown.set(shown.get().max(newest.snapshot.taken_ms / 1_000));
+            self.note_verified(newest);
             return Ok(StoreState::Owned(newest));
         }
         let is_older = sequence < now.previous.sequence;
@@ -78,6 +76,30 @@ impl<I: Io> Ownership<I> {
             }
         };
         Err(store.report("check", Cause::NotOwner.error(reason)))
+    }
+
+    /// Reads a claim back after its creation. Returns whether it is this one.
+    pub(super) async fn confirm(&self, created: StoredClaim) -> Result<bool, StoreError> {
+        let store = &self.shard.partitions.remote.store;
+        let cluster = self.shard.with_image(|it| it.cluster_id.clone());
+        let name = claim_name(&cluster, created.claim.sequence);
+        let is_own = store.find(name, StoredClaim::decode).await? == Some(created);
+        if is_own {
+            self.note_verified(created);
+        }
+        Ok(is_own)
+    }
+
+    fn note_verified(&self, newest: StoredClaim) {
+        self.verified.set(Some(newest));
+        let shown = &self
+            .shard
+            .partitions
+            .remote
+            .store
+            .metrics
+            .snapshot_timestamp;
+        shown.set(shown.get().max(newest.snapshot.taken_ms / 1_000));
     }
 
     /// For a store without claims of this cluster.

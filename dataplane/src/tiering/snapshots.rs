@@ -2,67 +2,104 @@
 //!
 //! Each broker's first shard runs this. The broker with the lowest id goes first, and the others only act if no claim follows. Several
 //! at once do no harm: the controllers make each claim once, and the store accepts it once.
+//! With a backup, each snapshot is one of its rounds.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
-use control_api::calls::{ExportOffsets, RenewStoreClaim};
-use control_api::image::{BrokerRecord, MetadataImage};
+use anyhow::{Result, bail, ensure};
+use control_api::calls::RenewStoreClaim;
+use control_api::image::BrokerRecord;
 use control_api::level::Level;
-use control_api::message::ControlError;
-use control_api::secured::SecretSource;
 use control_api::tiering::{ClaimRenewal, StoreClaim};
 use futures::{TryStreamExt, stream};
 
+use super::backup::coordinator::{Coordinator, Retry, Round};
+use super::backup::monitor;
+use super::conditional_writes;
+use super::garbage::Garbage;
 use super::ownership::{Ownership, StoreState};
+use super::snapshot_parts::PartWriter;
 use crate::io::Io;
 use crate::io::objects::{Cause, StoreError};
 use crate::log::remote::format::{Directory, Kind, Manifest};
 use crate::log::remote::snapshot::{
-    OWNER, SnapshotId, StoredClaim, claim_name, claims_directory, decode_owner, encode_image,
-    encode_owner, encode_page, parse_sequence, snapshots_directory,
+    OWNER, SnapshotId, StoredClaim, claim_name, claims_directory, decode_owner, encode_owner,
+    parse_sequence, snapshots_directory,
 };
+use crate::messages::catalog::Catalog;
 use crate::shard::Shard;
+use crate::shard::backup_port::backup_config;
 use crate::task::log_limit::LogLimit;
 
 const REVIEW_MS: u64 = 250;
 /// The pause after a failure doubles up to this, or to the interval.
 const BACKOFF_MS_MAX: u64 = 30_000;
+/// With a backup, every second of that pause makes the recovery point older.
+const BACKUP_BACKOFF_MS_MAX: u64 = 4_000;
 /// How much longer a broker waits for each live broker with a lower id.
 const TURN_MS: u64 = 5_000;
+/// A coordinator that is in a round announces itself more often than this.
+const COORDINATOR_SILENCE_MS: u64 = 10_000;
 /// How long a new claim may take to reach the broker's disk.
 const CLAIM_STORED_MS_MAX: u64 = 10_000;
-/// A restore can fall back to an earlier snapshot if the newest is corrupt.
-const SNAPSHOTS_KEPT: u64 = 3;
+/// A restore can fall back to an earlier snapshot for as long as its objects stay, within these bounds.
+const SNAPSHOTS_KEPT_MIN: u64 = 3;
+const SNAPSHOTS_KEPT_MAX: u64 = 60;
+/// With a backup, old snapshots are deleted once in this many, which saves their listings.
+const SNAPSHOTS_PER_CLEANUP: u64 = 8;
 const CHECKS_IN_FLIGHT: usize = 16;
-
-#[derive(Debug, thiserror::Error)]
-enum SnapshotError {
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    #[error(transparent)]
-    Control(#[from] ControlError),
-    #[error("this broker's metadata is behind, or is not on its disk")]
-    Behind,
-}
+const BEHIND: &str = "this broker's metadata is behind, or is not on its disk";
 
 struct Writer<I: Io> {
     shard: Rc<Shard<I>>,
     ownership: Rc<Ownership<I>>,
+    backup: Coordinator<I>,
     /// Its snapshot is stored, so a retry need not store another.
-    prepared: Option<StoredClaim>,
+    prepared: Option<Prepared>,
+    has_tested_store: bool,
+}
+
+struct Prepared {
+    stored: StoredClaim,
+    backup: Option<(Round, Arc<Catalog>)>,
+}
+
+/// A backup stores a snapshot with each cut.
+fn interval_ms<I: Io>(shard: &Shard<I>) -> u64 {
+    let backup_ms = shard.with_image(backup_config).interval_ms;
+    backup_ms.unwrap_or(shard.settings.tiered_snapshot_interval)
+}
+
+/// Whether another broker is in a round of the backup.
+fn has_other_coordinator<I: Io>(shard: &Shard<I>) -> bool {
+    shard.backup.announcement.get().is_some_and(|it| {
+        it.coordinator != shard.broker
+            && it.is_in_round
+            && shard.io.now() < it.at.after_ms(COORDINATOR_SILENCE_MS)
+    })
 }
 
 /// Runs until the shard stops.
-pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>, ownership: Rc<Ownership<I>>) {
-    let (io, interval_ms) = (&shard.io, shard.settings.tiered_snapshot_interval);
+pub(super) async fn run<I: Io>(
+    shard: Rc<Shard<I>>,
+    ownership: Rc<Ownership<I>>,
+    garbage: Rc<Garbage<I>>,
+) {
+    let io = &shard.io;
     let mut writer = Writer {
         shard: shard.clone(),
         ownership,
+        backup: Coordinator::new(shard.clone(), garbage),
         prepared: None,
+        has_tested_store: false,
     };
     let current = || shard.with_image(|image| image.store_claims.current.sequence);
-    let (mut seen, mut due, mut backoff_ms) = (None, io.now(), 0);
+    let mut seen = None;
+    // The next snapshot is due so many intervals after this time.
+    let mut since = io.now();
+    let mut intervals = 0;
+    let mut backoff_ms = 0;
     let failure_lines = LogLimit::default();
     while !shard.stopping.get() {
         io.sleep_until(io.now().after_ms(REVIEW_MS)).await;
@@ -71,40 +108,59 @@ pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>, ownership: Rc<Ownership<I>>)
         {
             continue;
         }
-        let intervals = match seen.replace(current()) {
+        let wait = match seen.replace(current()) {
             // If this is a copy of a running cluster, the original makes the next claim meanwhile. A new or restored one has no original.
             None if shard.with_image(|it| it.store_claims.previous.sequence) > 0 => Some(2),
             None => Some(0),
             Some(before) => (before != current()).then_some(1),
         };
-        if let Some(intervals) = intervals {
-            due = io.now().after_ms(intervals * interval_ms);
+        if let Some(wait) = wait {
+            since = io.now();
+            intervals = wait;
         }
+        let interval_ms = interval_ms(&shard);
         let is_earlier = |it: &&BrokerRecord| it.id < shard.broker && !it.fenced;
         let turn = shard.with_image(|image| image.brokers.values().filter(is_earlier).count());
-        if io.now() < due.after_ms(turn as u64 * TURN_MS) {
+        let due = since.after_ms(intervals * interval_ms + turn as u64 * TURN_MS);
+        if io.now() < due || has_other_coordinator(&shard) {
             continue;
         }
+        let has_backup = shard.with_image(backup_config).interval_ms.is_some();
+        let started = io.now();
         let result = Box::pin(writer.store_next()).await;
         seen = Some(current());
-        backoff_ms = result.as_ref().map_or_else(
-            |_| (2 * backoff_ms).clamp(REVIEW_MS, BACKOFF_MS_MAX),
-            |()| 0,
-        );
-        due = io.now().after_ms(match result {
-            Ok(()) => interval_ms,
-            Err(error) => {
-                if let Some(suppressed) = failure_lines.allow(io.now()) {
-                    tracing::warn!(%error, suppressed, "cannot store a metadata snapshot in the object store; retrying");
-                }
-                backoff_ms.min(interval_ms)
+        let Err(error) = result else {
+            since = if has_backup { started } else { io.now() };
+            intervals = 1;
+            backoff_ms = 0;
+            continue;
+        };
+        backoff_ms = match has_backup {
+            true if error.is::<Retry>() => Retry::PAUSE_MS,
+            true => (2 * backoff_ms).clamp(REVIEW_MS, BACKUP_BACKOFF_MS_MAX),
+            false => (2 * backoff_ms).clamp(REVIEW_MS, BACKOFF_MS_MAX),
+        };
+        since = io.now().after_ms(backoff_ms.min(interval_ms));
+        intervals = 0;
+        // The backup reports a partition that stays unavailable.
+        if !error.is::<Retry>()
+            && let Some(suppressed) = failure_lines.allow(io.now())
+        {
+            let error = format!("{error:#}");
+            tracing::warn!(
+                error,
+                suppressed,
+                "cannot store a metadata snapshot in the object store; retrying"
+            );
+            if has_backup && backoff_ms == BACKUP_BACKOFF_MS_MAX {
+                monitor::report_failure(&shard, &error).await;
             }
-        });
+        }
     }
 }
 
 impl<I: Io> Writer<I> {
-    async fn store_next(&mut self) -> Result<(), SnapshotError> {
+    async fn store_next(&mut self) -> Result<()> {
         let cluster = self.shard.with_image(|image| image.cluster_id.clone());
         let newest = match self.ownership.check().await? {
             StoreState::Owned(newest) => Some(newest),
@@ -113,18 +169,50 @@ impl<I: Io> Writer<I> {
                 self.ensure_owner(&cluster).await?;
                 None
             }
-            StoreState::Unknown => return Err(SnapshotError::Behind),
+            StoreState::Unknown => bail!(BEHIND),
         };
         let claim = (self.claim_after(newest.map_or(0, |it| it.claim.sequence))).await?;
-        self.store_claim(&cluster, claim, newest).await?;
+        let stored = self.store_claim(&cluster, claim, newest).await?;
+        // Another broker may have been first with its own snapshot.
+        let is_own = self.ownership.confirm(stored).await?;
+        let prepared = self.prepared.take().filter(|_| is_own);
+        let has_backup = prepared.as_ref().is_some_and(|it| it.backup.is_some());
+        if !has_backup || claim.sequence % SNAPSHOTS_PER_CLEANUP == 0 {
+            self.clean_up(&cluster, claim).await?;
+        }
+        match prepared.map(|it| it.backup) {
+            Some(Some((round, catalog))) => {
+                let catalog = Arc::unwrap_or_clone(catalog);
+                self.backup
+                    .note_stored(stored.snapshot, round, catalog)
+                    .await;
+            }
+            Some(None) => {
+                self.backup
+                    .note_stored_without_backup(stored.snapshot)
+                    .await
+            }
+            None => return Ok(()),
+        }
+        if !std::mem::replace(&mut self.has_tested_store, true) {
+            self.shard
+                .io
+                .spawn(conditional_writes::watch(self.shard.clone()));
+        }
+        Ok(())
+    }
+
+    async fn clean_up(&self, cluster: &str, claim: StoreClaim) -> Result<()> {
         match self.ownership.check().await? {
             StoreState::Owned(newest) if newest.claim.sequence >= claim.sequence => {}
-            _ => return Err(SnapshotError::Behind),
+            _ => bail!(BEHIND),
         }
-        let oldest_kept = (claim.sequence + 1).saturating_sub(SNAPSHOTS_KEPT);
-        self.delete_before(&cluster, oldest_kept).await?;
+        let kept = self.shard.settings.tiered_delete_delay / interval_ms(&self.shard).max(1);
+        let kept = kept.clamp(SNAPSHOTS_KEPT_MIN, SNAPSHOTS_KEPT_MAX);
+        self.delete_before(cluster, (claim.sequence + 1).saturating_sub(kept))
+            .await?;
         // A restore finds the cluster by this object.
-        Ok(self.ensure_owner(&cluster).await?)
+        Ok(self.ensure_owner(cluster).await?)
     }
 
     async fn ensure_owner(&self, cluster: &str) -> Result<(), StoreError> {
@@ -166,46 +254,87 @@ impl<I: Io> Writer<I> {
         cluster: &str,
         claim: StoreClaim,
         newest: Option<StoredClaim>,
-    ) -> Result<(), SnapshotError> {
-        let first_attempt = self.try_store_claim(cluster, claim).await;
-        let (Err(SnapshotError::Store(_)), Some(newest)) = (&first_attempt, newest) else {
+    ) -> Result<StoredClaim> {
+        let first_attempt = self.try_store_claim(cluster, claim, newest).await;
+        let is_refused = first_attempt
+            .as_ref()
+            .is_err_and(|it| it.is::<StoreError>());
+        let Some(newest) = newest.filter(|_| is_refused) else {
             return first_attempt;
         };
         (self.delete_before(cluster, newest.snapshot.id.sequence)).await?;
-        self.try_store_claim(cluster, claim).await
+        self.try_store_claim(cluster, claim, Some(newest)).await
     }
 
     async fn try_store_claim(
         &mut self,
         cluster: &str,
         claim: StoreClaim,
-    ) -> Result<(), SnapshotError> {
-        let stored = match self.prepared.filter(|it| it.claim == claim) {
+        newest: Option<StoredClaim>,
+    ) -> Result<StoredClaim> {
+        let prepared = match self.prepared.take().filter(|it| it.stored.claim == claim) {
             Some(prepared) => prepared,
-            None => StoredClaim {
-                claim,
-                snapshot: self.store_snapshot(claim).await?,
-                interval_ms: self.shard.settings.tiered_snapshot_interval,
-                restored_ms: None,
-            },
+            None => self.prepare(claim, newest.map(|it| it.snapshot)).await?,
         };
-        self.prepared = Some(stored);
-        let (store, name) = (
-            &self.shard.partitions.remote.store,
-            claim_name(cluster, claim.sequence),
-        );
-        Ok(store.create(name, stored.encode()).await?)
+        let stored = self.prepared.insert(prepared).stored;
+        let store = &self.shard.partitions.remote.store;
+        store
+            .create(claim_name(cluster, claim.sequence), stored.encode())
+            .await?;
+        Ok(stored)
+    }
+
+    /// Stores a snapshot, and with a backup the records up to its cut.
+    async fn prepare(&mut self, claim: StoreClaim, parent: Option<SnapshotId>) -> Result<Prepared> {
+        let shard = &*self.shard;
+        let mut round = None;
+        if let Some(interval_ms) = shard.with_image(backup_config).interval_ms {
+            self.backup.continue_from(parent).await?;
+            round = Some(self.backup.run_round(claim.sequence, interval_ms).await?);
+        }
+        let image = round.as_ref().map_or_else(|| shard.image(), Round::image);
+        let taken_ms = round
+            .as_ref()
+            .map_or(shard.io.wall_clock_ms(), Round::taken_ms);
+        let mut parts = PartWriter::new(shard, claim, image, taken_ms);
+        let storing = async {
+            let Some(round) = round else {
+                return anyhow::Ok((parts.store_plain().await?, None));
+            };
+            let mut commits = Vec::new();
+            let inspect = |page: &_| commits.extend(round.commits(page));
+            let last_page = parts
+                .store_pages_but_last(Some(round.token()), inspect)
+                .await?;
+            let catalog = Arc::new(self.backup.catalog(&round, &commits));
+            let snapshot = parts
+                .store_image(Some((catalog.clone(), last_page)))
+                .await?;
+            Ok((snapshot, Some((round, catalog))))
+        };
+        let result = storing.await;
+        if result.is_err() {
+            parts.discard().await;
+        }
+        let (snapshot, backup) = result?;
+        let stored = StoredClaim {
+            claim,
+            snapshot,
+            interval_ms: interval_ms(shard),
+            restored_ms: None,
+        };
+        Ok(Prepared { stored, backup })
     }
 
     /// The current claim, which is renewed if the store has it. It is on this broker's disk, so restored controllers will know it.
-    async fn claim_after(&self, stored_sequence: u64) -> Result<StoreClaim, SnapshotError> {
+    async fn claim_after(&self, stored_sequence: u64) -> Result<StoreClaim> {
         let (shard, io) = (&self.shard, &self.shard.io);
         let current = || shard.with_image(|image| image.store_claims.current);
         if current().sequence == stored_sequence {
             let renewal = ClaimRenewal {
                 after: stored_sequence,
                 token: io.random_u64(),
-                interval_ms: shard.settings.tiered_snapshot_interval,
+                interval_ms: interval_ms(shard),
                 restore_window_ms: shard.settings.tiered_restore_window,
             };
             shard
@@ -215,64 +344,10 @@ impl<I: Io> Writer<I> {
         }
         let deadline = io.now().after_ms(CLAIM_STORED_MS_MAX);
         while current().sequence <= stored_sequence || shard.stored_index() < current().index {
-            if io.now() >= deadline {
-                return Err(SnapshotError::Behind);
-            }
+            ensure!(io.now() < deadline, BEHIND);
             io.sleep_until(io.now().after_ms(REVIEW_MS / 5)).await;
         }
         Ok(current())
-    }
-
-    async fn store_snapshot(&self, claim: StoreClaim) -> Result<SnapshotId, SnapshotError> {
-        let (image, tier) = (self.shard.image(), &self.shard.partitions.remote);
-        let mut snapshot = SnapshotId {
-            id: tier.new_id(claim.sequence),
-            offset_pages: 0,
-            taken_ms: self.shard.io.wall_clock_ms(),
-        };
-        let stored = self.store_parts(image.clone(), claim, &mut snapshot).await;
-        if stored.is_err() && snapshot.offset_pages > 0 {
-            let name = |part| snapshot.part_name(&image.cluster_id, part);
-            // What stays after a failure goes with the old snapshots.
-            let _ = (tier
-                .store
-                .delete((1..=snapshot.offset_pages).map(name).collect()))
-            .await;
-        }
-        stored.map(|()| snapshot)
-    }
-
-    /// The offsets are read after the image, so a group is not behind the records that a restore brings back.
-    async fn store_parts(
-        &self,
-        image: Arc<MetadataImage>,
-        claim: StoreClaim,
-        snapshot: &mut SnapshotId,
-    ) -> Result<(), SnapshotError> {
-        let (shard, tier) = (&self.shard, &self.shard.partitions.remote);
-        let (cluster, level) = (image.cluster_id.clone(), image.feature_level);
-        let mut after = None;
-        loop {
-            let page = shard.peers.call_controller(ExportOffsets { after }).await?;
-            after = page.last_key();
-            if after.is_none() {
-                break;
-            }
-            snapshot.offset_pages += 1;
-            let name = snapshot.part_name(&cluster, snapshot.offset_pages);
-            (tier
-                .store
-                .put_encoded(name, Box::new(move || encode_page(level, page))))
-            .await?;
-        }
-        let secret = match &shard.secret {
-            SecretSource::File(secret) => Some(secret.clone()),
-            SecretSource::None | SecretSource::Tls(_) => None,
-        };
-        let name = snapshot.part_name(&cluster, 0);
-        let salt = format!("{name} {}", claim.token);
-        let encode = move || encode_image(&image, secret.as_ref(), salt.as_bytes());
-        Ok(tier.store.put_encoded(name, Box::new(encode)).await?)
     }
 
     /// Deletes the claims and the snapshots with lower sequence numbers.

@@ -9,11 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use control_api::image::MetadataImage;
+use control_api::tiering::RemoteLog;
 
 use super::garbage::Garbage;
 use crate::io::objects::StoreError;
 use crate::io::{Instant, Io};
 use crate::log::remote::format::{Directory, Kind, parse_object};
+use crate::log::remote::tier::RemoteTier;
 use crate::partition::routes::PartitionKey;
 use crate::shard::Shard;
 use crate::task::pace::Pace;
@@ -21,6 +23,41 @@ use crate::task::pace::Pace;
 const REVIEW_MS: u64 = 1_000;
 /// A partition without a known reason for a sweep is swept after this many delete delays. A request may arrive at any time.
 const ROUTINE_DELAYS: u64 = 30;
+
+/// What the listing of a partition's directory has shown.
+pub(super) struct Found {
+    pub(super) dead: Vec<String>,
+    /// How many objects were written for a manifest that is not committed.
+    later: usize,
+}
+
+pub(super) async fn find_dead_objects<I: Io>(
+    tier: &RemoteTier<I>,
+    directory: &Directory,
+    remote: &RemoteLog,
+) -> Result<Found, StoreError> {
+    let id = remote.manifest.id;
+    let root = tier.load_manifest(directory, id).await?;
+    let mut live = BTreeSet::from([id]);
+    live.extend(remote.manifest.producers);
+    live.extend(root.pages.iter().chain(&root.objects).map(|it| it.id));
+    for page in &root.pages {
+        let page = tier.load_manifest(directory, page.id).await?;
+        live.extend(page.objects.iter().map(|it| it.id));
+    }
+    let (mut dead, mut later, mut pace) = (Vec::new(), 0, Pace::default());
+    for name in tier.store.list(directory.name()).await? {
+        match parse_object(&name) {
+            Some((found, _)) if found.sequence > id.sequence => later += 1,
+            Some((found, kind)) if !live.contains(&found) => {
+                dead.push(directory.object(found, kind));
+            }
+            Some(_) | None => {}
+        }
+        pace.step().await;
+    }
+    Ok(Found { dead, later })
+}
 
 pub(super) struct Sweeper<I: Io> {
     shard: Rc<Shard<I>>,
@@ -92,26 +129,7 @@ impl<I: Io> Sweeper<I> {
             return Ok(None);
         };
         let registration = shard.registration();
-        let id = remote.manifest.id;
-        let root = tier.load_manifest(&directory, id).await?;
-        let mut live = BTreeSet::from([id]);
-        live.extend(remote.manifest.producers);
-        live.extend(root.pages.iter().chain(&root.objects).map(|it| it.id));
-        for page in &root.pages {
-            let page = tier.load_manifest(&directory, page.id).await?;
-            live.extend(page.objects.iter().map(|it| it.id));
-        }
-        let (mut dead, mut later, mut pace) = (Vec::new(), 0, Pace::default());
-        for name in tier.store.list(directory.name()).await? {
-            match parse_object(&name) {
-                Some((found, _)) if found.sequence > id.sequence => later += 1,
-                Some((found, kind)) if !live.contains(&found) => {
-                    dead.push(directory.object(found, kind));
-                }
-                Some(_) | None => {}
-            }
-            pace.step().await;
-        }
+        let Found { dead, later } = find_dead_objects(tier, &directory, &remote).await?;
         if registration != shard.registration() {
             return Ok(Some(1));
         }

@@ -3,6 +3,7 @@
 mod buffers;
 pub mod client;
 mod large_file;
+mod transport;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -85,4 +86,9 @@ pub trait ObjectStore {
     fn list(&self, directory: String) -> StoreFuture<Vec<String>>;
     /// A missing object is no error.
     fn delete(&self, names: Vec<String>) -> StoreFuture<()>;
+    /// Whether a request fails by itself when the store is silent. Otherwise the caller limits its
+    /// whole time.
+    fn detects_silence(&self) -> bool {
+        false
+    }
 }

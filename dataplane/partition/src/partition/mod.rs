@@ -13,6 +13,7 @@ pub mod batch_checks;
 mod cleaned_offsets;
 mod compaction;
 mod completeness;
+mod cut_gate;
 mod deferred;
 pub mod deleted_topics;
 mod deletion;

@@ -6,6 +6,7 @@ use crate::log::{Offset, index_memory};
 use crate::metrics::tiering::TieringMetrics;
 use crate::metrics::transactions::TransactionMetrics;
 use crate::partition::answer_memory::AnswerMemory;
+use crate::partition::cut_gate::CutGate;
 use crate::partition::inspection::Inspector;
 use crate::partition::interruption::{EarlyBatches, Gap, Latest};
 use crate::partition::lease::Lease;
@@ -39,6 +40,8 @@ pub struct Partitions<I: Io> {
     pub min_isr: MinIsr,
     #[doc(hidden)]
     pub move_gate: MoveGate,
+    #[doc(hidden)]
+    pub cut_gate: CutGate,
     #[doc(hidden)]
     pub routes: RefCell<Routes<I>>,
     #[doc(hidden)]
@@ -80,6 +83,7 @@ impl<I: Io> Partitions<I> {
             linger: Linger::default(),
             min_isr: MinIsr::default(),
             move_gate: MoveGate::default(),
+            cut_gate: CutGate::default(),
             routes: RefCell::default(),
             transaction_metrics,
             next_eviction_warning: Cell::default(),
@@ -182,6 +186,7 @@ impl<I: Io> Partitions<I> {
         mut before: i64,
         deadline: Instant,
     ) -> Result<i64, ErrorCode> {
+        self.cut_gate.pass(&self.io).await;
         let partition = self.held_here(key)?;
         let _pin = partition.mobility().pin();
         if !self.lease.holds(self.io.now()) {

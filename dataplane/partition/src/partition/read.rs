@@ -11,7 +11,7 @@ use crate::partition::leadership::Tenure;
 use crate::partition::partitions::Partitions;
 use crate::partition::remote_read::{self, RemoteOutcome};
 use crate::partition::routes::{PartitionKey, Readable};
-use crate::partition::{EpochEnd, Isolation, Partition, prefetch};
+use crate::partition::{EpochEnd, Isolation, Partition, prefetch, remote_offsets};
 use crate::task::event::Event;
 use crate::task::pace::Pace;
 use crate::task::select;
@@ -162,6 +162,9 @@ pub async fn read_and_watch<I: Io>(
         limit = limit.after(outcome.bytes());
         outcomes.push(outcome);
     }
+    if partitions.cut_gate.is_closed() && outcomes.iter().any(|it| it.bytes() > 0) {
+        Box::pin(partitions.cut_gate.pass(&partitions.io)).await;
+    }
     outcomes
 }
 
@@ -190,7 +193,7 @@ fn read_offsets<I: Io>(
         high_watermark: high_watermark.0,
         last_stable: last_stable.0,
         log_start: partition.earliest_offset().0,
-        diverging: divergence(&partition, read)?,
+        diverging: divergence(partitions, &partition, read)?,
         nearer: match &read.readable {
             Readable::Leader => None,
             Readable::Any { near } => partition.leader().nearer_replica(near, Offset(read.offset)),
@@ -380,13 +383,16 @@ fn add_aborted(memory: &AnswerMemory, aborted: &[log::AbortedTransaction], to: &
 
 /// Where the client's log departs from ours, if it does.
 fn divergence<I: Io>(
+    partitions: &Partitions<I>,
     partition: &Partition<I>,
     read: &PartitionRead,
 ) -> Result<Option<EpochEnd>, ErrorCode> {
     if read.last_fetched_epoch < 0 || !partition.verification().knows_its_end() {
         return Ok(None);
     }
-    let end = partition.offsets().epoch_end(read.last_fetched_epoch);
+    // The epochs of the remote tier are unknown until its manifest is cached. Clients retry.
+    let end = remote_offsets::epoch_end(&partitions.remote, partition, read.last_fetched_epoch)
+        .map_err(|_| ErrorCode::OffsetNotAvailable)?;
     if end.end_offset < 0 {
         return Err(ErrorCode::OffsetOutOfRange);
     }

@@ -48,8 +48,17 @@ pub(super) fn lacks_metadata<I: Io>(partition: &Partition<I>) -> bool {
         && partition.tiering().remote().is_some_and(is_behind)
 }
 
-/// Whether an offset is not in the local log, and may be in the remote tier.
+/// Whether an offset is missing or corrupt in the local log, and may be in the remote tier.
 #[inline]
 pub(super) fn is_remote<I: Io>(partition: &Partition<I>, offset: Offset) -> bool {
-    offset < partition.log_start() && offset >= Offset(0) && partition.log().config().is_tiered
+    partition.log().config().is_tiered
+        && offset >= Offset(0)
+        && (offset < partition.log_start() || has_only_remote_copy(partition, offset))
+}
+
+fn has_only_remote_copy<I: Io>(partition: &Partition<I>, offset: Offset) -> bool {
+    let remote = partition.tiering().remote();
+    let corrupt = || partition.log().corruption().corrupt_ranges();
+    remote.is_some_and(|it| offset.0 < it.manifest.all.end)
+        && corrupt().iter().any(|it| it.contains(&offset))
 }

@@ -109,7 +109,7 @@ impl<I: Io> Tiering<'_, I> {
         true
     }
 
-    pub(super) fn reader<'t>(&self, tier: &'t RemoteTier<I>) -> Option<RemoteReader<'t, I>> {
+    pub fn reader<'t>(&self, tier: &'t RemoteTier<I>) -> Option<RemoteReader<'t, I>> {
         Some(RemoteReader {
             tier,
             directory: self.directory()?,

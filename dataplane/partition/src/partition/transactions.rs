@@ -288,6 +288,9 @@ async fn write_and_wait<I: Io>(
     write: impl Fn(&Partition<I>) -> Result<Offset, Refused>,
 ) -> Result<MarkerSafety, ErrorCode> {
     loop {
+        if partitions.cut_gate.is_closed() {
+            Box::pin(partitions.cut_gate.pass(&partitions.io)).await;
+        }
         let partition = led_partition(partitions, key)?;
         match write(&partition) {
             Ok(end) => {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::{self, Either};
 use futures::{StreamExt, stream};
-use object_store::aws::AmazonS3Builder;
+use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
@@ -19,7 +19,7 @@ use object_store::{GetOptions, GetResult, GetResultPayload, ObjectStoreExt, PutM
 use tokio::runtime::{Builder, Runtime};
 
 use super::buffers::BlockBuffers;
-use super::{Cause, Encode, ObjectStore, StoreError, StoreFuture, large_file};
+use super::{Cause, Encode, ObjectStore, StoreError, StoreFuture, large_file, transport};
 use crate::io::{Buffer, Slice};
 
 /// Short, because the callers retry too, and report a failure only when they see it.
@@ -50,6 +50,17 @@ pub enum StoreConfig {
         /// `None`: ask the instance's or the container's metadata service.
         keys: Option<AccessKeys>,
     },
+}
+
+/// The headers that a bucket may demand of each upload.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct UploadOptions {
+    /// The value of `x-amz-server-side-encryption`.
+    pub encryption: Option<String>,
+    pub kms_key: Option<String>,
+    /// A bucket with Object Lock needs them.
+    pub has_checksums: bool,
 }
 
 #[derive(Clone, PartialEq, Eq)]
@@ -129,6 +140,15 @@ impl Drop for Threads {
 impl StoreClient {
     /// Sends no request. The threads may use the same cores as the caller, so call it before pinning.
     pub fn open(config: &StoreConfig, threads: StoreThreads) -> io::Result<StoreClient> {
+        StoreClient::open_with(config, &UploadOptions::default(), threads)
+    }
+
+    /// As [`StoreClient::open`]. A directory ignores the options.
+    pub fn open_with(
+        config: &StoreConfig,
+        options: &UploadOptions,
+        threads: StoreThreads,
+    ) -> io::Result<StoreClient> {
         let runtime = Builder::new_multi_thread()
             .worker_threads(threads.network)
             .max_blocking_threads(threads.files)
@@ -136,7 +156,7 @@ impl StoreClient {
             .enable_all()
             .build()?;
         Ok(StoreClient {
-            store: build(config).map_err(|error| io::Error::other(convert(error)))?,
+            store: build(config, options).map_err(|error| io::Error::other(convert(error)))?,
             directory: match config {
                 StoreConfig::Directory(path) => Some(path.clone()),
                 StoreConfig::S3 { .. } => None,
@@ -175,7 +195,10 @@ impl StoreClient {
     }
 }
 
-fn build(config: &StoreConfig) -> object_store::Result<Arc<dyn object_store::ObjectStore>> {
+fn build(
+    config: &StoreConfig,
+    options: &UploadOptions,
+) -> object_store::Result<Arc<dyn object_store::ObjectStore>> {
     match config {
         StoreConfig::Directory(path) => {
             let store = LocalFileSystem::new_with_prefix(path)?;
@@ -203,6 +226,16 @@ fn build(config: &StoreConfig) -> object_store::Result<Arc<dyn object_store::Obj
             if let Some(region) = region {
                 builder = builder.with_region(region);
             }
+            if let Some(encryption) = &options.encryption {
+                builder = builder.with_config("server_side_encryption".parse()?, encryption);
+            }
+            if let Some(key) = &options.kms_key {
+                builder = builder.with_config("sse_kms_key_id".parse()?, key);
+            }
+            if options.has_checksums {
+                builder = builder.with_checksum_algorithm(Checksum::SHA256);
+            }
+            builder = builder.with_http_connector(transport::Connector);
             let retry = RetryConfig {
                 max_retries: RETRIES_MAX,
                 retry_timeout: RETRY_TIMEOUT,
@@ -227,6 +260,10 @@ fn with_keys(keys: &AccessKeys) -> AmazonS3Builder {
 }
 
 impl ObjectStore for StoreClient {
+    fn detects_silence(&self) -> bool {
+        self.directory.is_none()
+    }
+
     fn put(&self, name: String, bytes: Arc<Vec<u8>>) -> StoreFuture<()> {
         let store = self.store.clone();
         let directory = (self.directory.as_ref()).filter(|_| bytes.len() > large_file::FLUSH_BYTES);

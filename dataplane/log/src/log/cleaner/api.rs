@@ -86,6 +86,30 @@ impl<I: Io> Cleaner<'_, I> {
         self.status.state.borrow().cleaned.max(self.log.log_start())
     }
 
+    /// Records below this offset may have been removed in favour of other records below it.
+    #[doc(hidden)]
+    pub fn superseding_end(&self) -> Offset {
+        let state = self.status.state.borrow();
+        match state.copied_end <= self.log.log_end() {
+            true => state.planned_end.max(state.copied_end),
+            false => state.planned_end,
+        }
+    }
+
+    /// Tombstones and commit markers below this offset may have been removed.
+    #[doc(hidden)]
+    pub fn removed_tombstones_end(&self) -> Offset {
+        let state = self.status.state.borrow();
+        let retention_ms = self
+            .log
+            .config()
+            .compaction
+            .map(|it| it.delete_retention_ms);
+        let now_ms = self.state.io.wall_clock_ms();
+        let expired_end = state.expired_end(now_ms, retention_ms.unwrap_or(0));
+        expired_end.min(state.floor)
+    }
+
     /// Whether this replica or, as far as it knows, any other has ever been cleaned.
     pub fn was_cleaned(&self) -> bool {
         let cleaner = self.status;

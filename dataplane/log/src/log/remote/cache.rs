@@ -17,7 +17,7 @@ const UNREAD_MS_MIN: u64 = 2_000;
 /// Items become evictable as they age, so those who wait for room look again after this long.
 const FULL_RETRY_MS: u64 = 100;
 /// Reading ahead evicts only spent items, and those that were idle for this long.
-const IDLE_MS: u64 = 10_000;
+const IDLE_MS: u64 = 60_000;
 
 /// What an item is charged beside its own bytes.
 const OVERHEAD_BYTES: usize = 512;

@@ -35,7 +35,7 @@ pub enum Kind {
 }
 
 /// The directory of one generation of a partition's objects.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Directory(Rc<str>);
 
 impl Directory {
@@ -125,7 +125,7 @@ impl Entry {
         })
     }
 
-    pub(crate) fn end(&self) -> Offset {
+    pub fn end(&self) -> Offset {
         Offset(self.extent.end)
     }
 }

@@ -9,6 +9,7 @@ use wire::{BATCH_HEADER_BYTES, BatchHeader};
 
 use super::cache::{Miss, Waiter};
 use super::format::{Block, Directory, Entry, Manifest};
+use super::read_ahead::Finished;
 use super::tier::RemoteTier;
 use crate::io::objects::StoreError;
 use crate::io::{Io, Slice};
@@ -93,7 +94,15 @@ impl<I: Io> RemoteReader<'_, I> {
         };
         if range.end == found.bytes.len() {
             (self.tier.blocks).mark_spent((found.object.id, found.position));
-            self.read_ahead(found.block.end, query.local_start);
+            let first = batches(&found.bytes).next();
+            let block = Finished {
+                start: first.map_or(query.from, |(header, _)| Offset(header.base_offset)),
+                end: found.block.end,
+                bytes: found.bytes.len(),
+            };
+            let windows = &self.tier.read_windows;
+            let window_bytes = windows.advance(&self.directory, block, self.tier.io.now());
+            self.read_ahead(found.block.end, query.local_start, window_bytes);
         }
         // Responses are charged by the number of their slices.
         let starts = range.clone().step_by(TAIL_BUFFER_BYTES);
@@ -104,6 +113,32 @@ impl<I: Io> RemoteReader<'_, I> {
             next_offset,
             aborts: index.aborts.iter().filter(overlaps).copied().collect(),
         }))
+    }
+
+    /// The rest of the block that has `from`, or the next block. It waits for the store, and reads
+    /// ahead up to `read_ahead_end`.
+    pub async fn load(
+        &self,
+        from: Offset,
+        read_ahead_end: Offset,
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        let query = RemoteQuery {
+            from,
+            below: Offset(i64::MAX),
+            local_start: read_ahead_end,
+            bytes_max: usize::MAX,
+            at_least_one: true,
+        };
+        let read = self.tier.wait_for(|it| self.read(query, it)).await?;
+        Ok(read.map(|it| Vec::from_iter(it.slices.iter().map(|slice| &slice[..])).concat()))
+    }
+
+    /// The end of the first object that has offsets from `from` on, or else `from` itself.
+    pub async fn object_end(&self, from: Offset) -> Result<Offset, StoreError> {
+        let first = |object: Entry| Ok(ControlFlow::Break(object.end()));
+        let finding =
+            (self.tier).wait_for(|it| self.visit_objects(Some(it), |it| it.end() > from, first));
+        Ok(finding.await?.unwrap_or(from))
     }
 
     /// The first record from an offset on whose timestamp is at least `timestamp`.
@@ -160,14 +195,14 @@ impl<I: Io> RemoteReader<'_, I> {
     }
 
     /// Starts loading the blocks that follow `from`, as far as the cache has room.
-    fn read_ahead(&self, from: Offset, end: Offset) {
+    fn read_ahead(&self, from: Offset, end: Offset, window_bytes: usize) {
         let tier = self.tier;
         // Under a rate limit, reading ahead must not keep other readers waiting.
         let rate = &tier.store.read_rate;
         if rate.is_exhausted(tier.io.now()) {
             return;
         }
-        let bytes_max = tier.blocks.bytes_max() / READ_AHEAD_SHARE;
+        let bytes_max = window_bytes.min(tier.blocks.bytes_max() / READ_AHEAD_SHARE);
         let mut bytes_left = bytes_max.min(rate.bytes_per_second()) as i64;
         let mut objects_left = READ_AHEAD_OBJECTS_MAX;
         let visit = |object: Entry| {
@@ -220,7 +255,7 @@ impl<I: Io> RemoteReader<'_, I> {
 }
 
 /// The header and the range of each batch.
-pub(super) fn batches(bytes: &[u8]) -> impl Iterator<Item = (BatchHeader, Range<usize>)> {
+pub fn batches(bytes: &[u8]) -> impl Iterator<Item = (BatchHeader, Range<usize>)> {
     let mut next = 0;
     std::iter::from_fn(move || {
         let header = BatchHeader::parse(bytes[next..].first_chunk()?);

@@ -4,6 +4,7 @@
 //! owner                                  the cluster id as a line of text, so that an operator can write it
 //! CLUSTER/claims/SEQUENCE                a claim, and its snapshot
 //! CLUSTER/snapshots/SEQUENCE-RANDOM.0    | the metadata image without users | their number | salt | the users, encrypted |
+//!                                        from version 2 on also | the backup's catalog | the last page, or nothing |
 //! CLUSTER/snapshots/SEQUENCE-RANDOM.N    a page of committed offsets
 //! ```
 //! The others have the frame of `format/codec.rs`. Images and pages are in the controllers' encoding.
@@ -26,6 +27,8 @@ const CLAIM_MAGIC: u32 = u32::from_be_bytes(*b"MRTC");
 const IMAGE_MAGIC: u32 = u32::from_be_bytes(*b"MRTS");
 const PAGE_MAGIC: u32 = u32::from_be_bytes(*b"MRTG");
 const VERSION: u16 = 1;
+/// The first part of a snapshot with a backup. It needs feature level 11.
+const BACKUP_VERSION: u16 = 2;
 
 pub fn encode_owner(cluster: &str) -> Vec<u8> {
     format!("{cluster}\n").into_bytes()
@@ -128,6 +131,24 @@ impl StoredClaim {
 
 /// Without a secret the users are left out, because their SCRAM keys must not be readable in the store.
 pub fn encode_image(image: &MetadataImage, secret: Option<&Secret>, salt: &[u8]) -> Vec<u8> {
+    encode_first_part(image, secret, salt, None)
+}
+
+/// What the first part of a snapshot has beside the image, if the cluster has a backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupParts {
+    pub catalog: Vec<u8>,
+    /// From [`encode_page`], or empty. Keeping it here saves two requests for each snapshot.
+    pub last_page: Vec<u8>,
+}
+
+/// As [`encode_image`].
+pub fn encode_first_part(
+    image: &MetadataImage,
+    secret: Option<&Secret>,
+    salt: &[u8],
+    backup: Option<&BackupParts>,
+) -> Vec<u8> {
     let (level, mut public) = (image.feature_level, image.clone());
     let mut private = MetadataImage {
         feature_level: level,
@@ -135,11 +156,15 @@ pub fn encode_image(image: &MetadataImage, secret: Option<&Secret>, salt: &[u8])
     };
     private.security.users = std::mem::take(&mut public.security.users);
     let encrypted = secret.map(|it| it.encrypt(salt, codec::encode_at(level, &private)));
-    let mut out = Encoder::new(IMAGE_MAGIC, VERSION, 0);
+    let mut out = Encoder::new(IMAGE_MAGIC, backup.map_or(VERSION, |_| BACKUP_VERSION), 0);
     out.bytes(&codec::encode_at(level, &public));
     out.u32(private.security.users.len() as u32);
     out.bytes(salt);
     out.bytes(&encrypted.unwrap_or_default());
+    if let Some(backup) = backup {
+        out.bytes(&backup.catalog);
+        out.bytes(&backup.last_page);
+    }
     out.finish()
 }
 
@@ -149,18 +174,26 @@ pub struct StoredImage {
     pub image: MetadataImage,
     /// How many the cluster had.
     pub users: usize,
+    pub backup: Option<BackupParts>,
     salt: Vec<u8>,
     encrypted_users: Vec<u8>,
 }
 
 impl StoredImage {
     pub fn decode(bytes: &[u8]) -> anyhow::Result<StoredImage> {
-        let (mut input, _) = Decoder::new(bytes, IMAGE_MAGIC, VERSION)?;
+        let (mut input, version) = Decoder::new(bytes, IMAGE_MAGIC, BACKUP_VERSION)?;
         let stored = StoredImage {
             image: codec::decode(input.bytes()?)?,
             users: input.u32()? as usize,
             salt: input.bytes()?.to_vec(),
             encrypted_users: input.bytes()?.to_vec(),
+            backup: match version {
+                VERSION => None,
+                _ => Some(BackupParts {
+                    catalog: input.bytes()?.to_vec(),
+                    last_page: input.bytes()?.to_vec(),
+                }),
+            },
         };
         input.end()?;
         Ok(stored)
@@ -268,6 +301,15 @@ mod tests {
         let mut stored = StoredImage::decode(&stored).unwrap();
         stored.decrypt_users(&secret).unwrap();
         assert_eq!(stored.image, image());
+
+        let backup = BackupParts {
+            catalog: b"catalog".to_vec(),
+            last_page: b"page".to_vec(),
+        };
+        let stored = golden("tiered-snapshot.2", || {
+            encode_first_part(&image(), Some(&secret), b"salt", Some(&backup))
+        });
+        assert_eq!(StoredImage::decode(&stored).unwrap().backup, Some(backup));
 
         let offset = CommittedOffset {
             topic: TopicId([3; 16]),

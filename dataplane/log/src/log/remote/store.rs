@@ -16,6 +16,8 @@ use crate::task::select;
 const TIMEOUT_MS: u64 = 60_000;
 /// A listing takes one request for each thousand objects.
 const LIST_TIMEOUT_MS: u64 = 600_000;
+/// For a store that detects silence. It only ends a transfer that is uselessly slow.
+const TRANSFER_MS_MAX: u64 = 3_600_000;
 /// A request that waits for its rate notices a new one after this long.
 const RATE_REVIEW_MS: u64 = 1_000;
 
@@ -59,7 +61,7 @@ impl Rate {
         now < self.paid_at.get()
     }
 
-    pub(crate) async fn admit<I: Io>(&self, io: &I, bytes: usize) {
+    pub async fn admit<I: Io>(&self, io: &I, bytes: usize) {
         while self.is_exhausted(io.now()) {
             let review = io.now().after_ms(RATE_REVIEW_MS);
             io.sleep_until(review.min(self.paid_at.get())).await;
@@ -99,7 +101,7 @@ impl<I: Io> Store<I> {
         self.last_failure.take()
     }
 
-    pub(crate) async fn put(
+    pub async fn put(
         &self,
         name: String,
         bytes: impl Into<Arc<Vec<u8>>>,
@@ -179,6 +181,10 @@ impl<I: Io> Store<I> {
             return Err(self.report(operation, Cause::NotConfigured.error(text)));
         };
         self.metrics.requests.with_label_values(&[operation]).inc();
+        let timeout_ms = match objects.detects_silence() {
+            true => TRANSFER_MS_MAX,
+            false => timeout_ms,
+        };
         let deadline = self.io.now().after_ms(timeout_ms);
         let result = select::until(&self.io, deadline, request(&**objects)).await;
         let late = || Err(Cause::Unavailable.error(format!("no response in {timeout_ms} ms")));

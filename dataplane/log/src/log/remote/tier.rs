@@ -2,12 +2,14 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use control_api::tiering::ObjectId;
 use futures_intrusive::sync::LocalSemaphore;
 
 use super::cache::{Cache, Item, Miss, Waiter};
 use super::format::{Block, Directory, Entry, Kind, Manifest, ObjectIndex};
+use super::read_ahead::ReadWindows;
 use super::store::Store;
 use crate::io::objects::{Cause, ObjectStore, StoreError};
 use crate::io::{BLOCK_BYTES, Instant, Io, Slice};
@@ -23,6 +25,10 @@ const METADATA_SHARE: usize = 8;
 /// Room for the index, so that appending it rarely moves the batches.
 const INDEX_BYTES: usize = 4 << 10;
 const SPARE_UPLOAD_MS: u64 = 10_000;
+/// Objects shrink after an upload that fails or takes this long, so that little work is at risk.
+const SLOW_UPLOAD_MS: u64 = 10_000;
+/// They shrink to this part of their full size at most.
+const SHRINK_FACTOR_MAX: usize = 32;
 
 /// The sizes of what is uploaded. Readers do not depend on them, and the simulator's are small.
 #[derive(Clone, Copy, Debug)]
@@ -54,8 +60,11 @@ pub struct RemoteTier<I: Io> {
     pub(super) io: I,
     pub store: Rc<Store<I>>,
     pub(super) sizes: ObjectSizes,
+    /// The size of the next object. It is below the full size while the store is slow.
+    object_bytes: Cell<usize>,
     /// One permit for each byte.
-    pub(super) upload_memory: LocalSemaphore,
+    pub upload_memory: LocalSemaphore,
+    pub(super) read_windows: ReadWindows,
     /// The memory of the last large upload, and when that ended. Faulting in new memory would cost more than filling it.
     spare_upload: Cell<Option<(Vec<u8>, Instant)>>,
     pub(super) blocks: Cache<I, Slice>,
@@ -89,6 +98,8 @@ impl<I: Io> RemoteTier<I> {
         RemoteTier {
             store: Rc::new(Store::new(io.clone(), access.store, metrics)),
             sizes: access.sizes,
+            object_bytes: Cell::new(access.sizes.object_bytes),
+            read_windows: ReadWindows::default(),
             upload_memory: LocalSemaphore::new(true, upload_bytes),
             spare_upload: Cell::default(),
             blocks: Cache::new(io.clone(), budgets.remote_reads - 2 * metadata_bytes, true),
@@ -96,6 +107,35 @@ impl<I: Io> RemoteTier<I> {
             indexes: Cache::new(io.clone(), metadata_bytes, false),
             io,
         }
+    }
+
+    pub fn sizes(&self) -> ObjectSizes {
+        self.sizes
+    }
+
+    /// How large the next object should be.
+    pub fn object_bytes(&self) -> usize {
+        self.object_bytes.get()
+    }
+
+    /// Stores an object of records, and adapts the size of the next ones.
+    pub async fn put_records(&self, name: String, bytes: Arc<Vec<u8>>) -> Result<(), StoreError> {
+        let started = self.io.now();
+        let size = bytes.len();
+        let result = self.store.put(name, bytes).await;
+        let elapsed_ms = self.io.now().nanos_since(started) / 1_000_000;
+        let current = self.object_bytes.get();
+        let has_timed_out = matches!(&result, Err(error) if error.cause == Cause::Unavailable);
+        let next = if has_timed_out || elapsed_ms > SLOW_UPLOAD_MS {
+            current.min(size / 2)
+        } else if elapsed_ms < SLOW_UPLOAD_MS / 4 {
+            current.max(2 * size)
+        } else {
+            current
+        };
+        let full = self.sizes.object_bytes;
+        (self.object_bytes).set(next.clamp(full.div_ceil(SHRINK_FACTOR_MAX), full));
+        result
     }
 
     /// An empty buffer for an object with up to `bytes_max` of batches.

@@ -7,15 +7,14 @@ use std::sync::Arc;
 use config_tables::topic_config::TieringConfig;
 use control_api::tiering::{Extent, ObjectId};
 use futures::stream::{self, Stream, StreamExt};
-use wire::CRC_START;
 
-use super::format::{Block, Directory, Entry, Kind, ObjectIndex};
-use super::reader::batches;
+use super::format::{Directory, Entry, Kind, ObjectIndex};
+use super::source::BatchSource;
 use super::tier::RemoteTier;
 use crate::io::Io;
 use crate::io::objects::StoreError;
 use crate::log::handle::Log;
-use crate::log::types::{Bound, Offset, ReadError};
+use crate::log::types::{Offset, ReadError};
 use crate::task::pace::give_way;
 
 /// The objects of one log that are being read or sent at a time.
@@ -63,31 +62,46 @@ pub fn due_end<I: Io>(log: &Log<I>, from: Offset, config: &TieringConfig) -> Off
     due_end.min(upload_end(log))
 }
 
+/// Closes an active segment that is older than `segment.ms`, because no append may come to do that.
+pub fn roll_if_overdue<I: Io>(log: &Log<I>) {
+    let state = &log.0.state;
+    let active = state.segments.active();
+    let age_ms = active.segment.active_ms(state.io.wall_clock_ms());
+    let is_overdue = age_ms > log.config().roll_ms().unsigned_abs();
+    if is_overdue && active.bytes() > 0 && state.may_append().is_ok() {
+        log.0.writer.roll_and_seal();
+    }
+}
+
 /// Uploads these offsets, or the first of them, as objects for the manifest with this sequence number, and yields their entries in
 /// order. The caller must stop at the first error.
 pub fn upload<'a, I: Io>(
     tier: &'a RemoteTier<I>,
-    log: &'a Log<I>,
+    source: &'a BatchSource<'a, I>,
     directory: &'a Directory,
     sequence: u64,
     offsets: Range<Offset>,
 ) -> impl Stream<Item = Result<Entry, UploadError>> + 'a {
+    let log = source.log();
     let (end, deadline) = (offsets.end, tier.io.now().after_ms(UPLOAD_MS_MAX));
     let objects = stream::unfold(offsets.start, move |from| async move {
         if from >= end || from > offsets.start && tier.io.now() >= deadline {
             return None;
         }
         // The estimate may be too low, which only makes this object smaller.
-        let estimate = log.bytes_from(from).saturating_sub(log.bytes_from(end)) as usize;
+        let object_end = source.object_end(from).min(end);
+        let estimate = log
+            .bytes_from(from)
+            .saturating_sub(log.bytes_from(object_end)) as usize;
         let sizes = tier.sizes;
         let rate = tier.store.upload_rate.bytes_per_second();
-        let bytes_max = (estimate.min(rate) + sizes.block_bytes).min(sizes.object_bytes);
+        let bytes_max = (estimate.min(rate) + sizes.block_bytes).min(tier.object_bytes());
         // The rate paces the reads from the disk too.
         let charged = estimate.min(bytes_max);
         tier.store.upload_rate.admit(&tier.io, charged).await;
         let memory = tier.upload_memory.acquire(bytes_max).await;
         let id = tier.new_id(sequence);
-        let built = build(tier, log, id, from..end, bytes_max).await;
+        let built = build(tier, source, id, from..object_end, bytes_max).await;
         let next = built.as_ref().map_or(end, |(entry, _)| entry.end());
         let bytes = built.as_ref().map_or(0, |(_, bytes)| bytes.len());
         (tier.store.upload_rate).charge(tier.io.now(), bytes.saturating_sub(charged));
@@ -97,7 +111,7 @@ pub fn upload<'a, I: Io>(
         let (entry, bytes) = built?;
         let name = directory.object(entry.id, Kind::Data);
         let bytes = Arc::new(bytes);
-        tier.store.put(name, bytes.clone()).await?;
+        tier.put_records(name, bytes.clone()).await?;
         tier.return_upload_buffer(Arc::try_unwrap(bytes).unwrap_or_default());
         drop(memory);
         Ok(entry)
@@ -108,11 +122,12 @@ pub fn upload<'a, I: Io>(
 /// The first object of these offsets. It exceeds `bytes_max` only if its first batch does.
 async fn build<I: Io>(
     tier: &RemoteTier<I>,
-    log: &Log<I>,
+    source: &BatchSource<'_, I>,
     id: ObjectId,
     offsets: Range<Offset>,
     bytes_max: usize,
 ) -> Result<(Entry, Vec<u8>), ReadError> {
+    let log = source.log();
     let block_bytes = tier.sizes.block_bytes;
     let (aborts, end) = log
         .abort_index()
@@ -125,7 +140,10 @@ async fn build<I: Io>(
     let (mut bytes, mut next) = (tier.upload_buffer(bytes_max), offsets.start);
     while next < end {
         let room = bytes_max.saturating_sub(bytes.len());
-        let Some(block) = read_block(log, next..end, room, block_bytes, &mut bytes).await? else {
+        let Some(block) = source
+            .read_block(next..end, room, block_bytes, &mut bytes)
+            .await?
+        else {
             break;
         };
         next = block.end;
@@ -152,52 +170,4 @@ async fn build<I: Io>(
     };
     bytes.extend_from_slice(&footer);
     Ok((entry, bytes))
-}
-
-/// Appends the next block to an object that has `room` bytes left. `None` if no batch fits.
-async fn read_block<I: Io>(
-    log: &Log<I>,
-    offsets: Range<Offset>,
-    room: usize,
-    block_bytes: usize,
-    object: &mut Vec<u8>,
-) -> Result<Option<Block>, ReadError> {
-    let (start, mut next) = (object.len(), offsets.start);
-    // A read ends at the end of a segment.
-    while next < offsets.end {
-        if log.truncation().is_being_cut() {
-            return Err(ReadError::NotKnownYet);
-        }
-        let filled = object.len() - start;
-        let bytes_max = block_bytes.min(room).saturating_sub(filled);
-        let bulk = log.reader().begin_bulk_read();
-        let reading = log
-            .reader()
-            .read(next, bytes_max, filled == 0, Bound::Below(offsets.end));
-        let read = reading.await?;
-        drop(bulk);
-        if read.bytes == 0 || filled + read.bytes > room && start > 0 {
-            break;
-        }
-        (read.slices.iter()).for_each(|slice| object.extend_from_slice(slice));
-        next = read.next_offset;
-    }
-    let bytes = &object[start..];
-    let (mut max_timestamp, mut checked) = (-1, 0);
-    // Batches that came from memory were not verified by the read.
-    for (header, batch) in batches(bytes) {
-        if crc32c::crc32c(&bytes[batch.start + CRC_START..batch.end]) != header.crc {
-            break;
-        }
-        (max_timestamp, checked) = (header.max_timestamp.max(max_timestamp), batch.end);
-    }
-    if checked < bytes.len() {
-        return Err(ReadError::Damaged(offsets.start));
-    }
-    Ok((!bytes.is_empty()).then(|| Block {
-        end: next,
-        bytes: bytes.len() as u32,
-        crc: crc32c::crc32c(bytes),
-        max_timestamp,
-    }))
 }

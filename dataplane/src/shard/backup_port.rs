@@ -1,0 +1,110 @@
+//! What a shard's other tasks share with its backup tasks (`tiering/backup`).
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+
+use config_tables::backup::BackupConfig;
+use control_api::ids::{BrokerId, LeaderEpoch};
+use control_api::image::MetadataImage;
+use futures::channel::{mpsc, oneshot};
+use futures::future::join_all;
+
+use crate::io::Instant;
+use crate::messages::backup::{BackupRequest, BackupResponse};
+use crate::partition::routes::PartitionKey;
+use crate::task::event::Event;
+
+/// A request for one shard. Each caller waits for its reply, which bounds the queues.
+pub(crate) struct Envelope {
+    pub(crate) request: BackupRequest,
+    pub(crate) reply: oneshot::Sender<BackupResponse>,
+}
+
+#[derive(Default)]
+pub(crate) struct BackupPort {
+    /// One for each shard of the broker.
+    pub(crate) shards: OnceCell<Vec<mpsc::UnboundedSender<Envelope>>>,
+    pub(crate) announcement: Cell<Option<Announcement>>,
+    /// Local retention keeps what a recent cut may still have to copy.
+    pub(crate) retention_hold: Cell<Option<RetentionHold>>,
+    /// In bytes per second, on top of the rate of the remote tiers.
+    pub(crate) upload_rate: Cell<u64>,
+    pub(crate) loads: RestoreLoads,
+}
+
+/// The last word from a coordinator.
+#[derive(Clone, Copy)]
+pub(crate) struct Announcement {
+    pub(crate) coordinator: BrokerId,
+    pub(crate) recovery_point_ms: i64,
+    pub(crate) is_in_round: bool,
+    pub(crate) at: Instant,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct RetentionHold {
+    /// Uploads that later metadata shows stay in the local log.
+    pub(crate) index: u64,
+    pub(crate) until: Instant,
+}
+
+/// The elected replicas that wait for their records from a backup.
+#[derive(Default)]
+pub(crate) struct RestoreLoads {
+    pub(crate) wanted: RefCell<BTreeSet<PartitionKey>>,
+    pub(crate) changed: Event,
+    /// The leader epoch in which each log was last found complete.
+    pub(crate) complete: RefCell<BTreeMap<PartitionKey, LeaderEpoch>>,
+}
+
+pub(crate) fn backup_config(image: &MetadataImage) -> BackupConfig {
+    BackupConfig::resolve(image.broker_configs.get(&None))
+}
+
+impl BackupPort {
+    /// Asks every shard of this broker.
+    pub(crate) async fn ask_shards(&self, request: &BackupRequest) -> BackupResponse {
+        let ask = |shard: &mpsc::UnboundedSender<Envelope>| {
+            let (reply, response) = oneshot::channel();
+            let request = request.clone();
+            // A shard that has stopped drops the reply.
+            let _ = shard.unbounded_send(Envelope { request, reply });
+            response
+        };
+        let responses = join_all(self.shards.get().into_iter().flatten().map(ask)).await;
+        let stopped = || BackupResponse::refused("a shard has stopped");
+        let responses = responses
+            .into_iter()
+            .map(|it| it.unwrap_or_else(|_| stopped()));
+        responses
+            .reduce(BackupResponse::join)
+            .unwrap_or_else(stopped)
+    }
+
+    /// The newest metadata whose uploads local retention may act on.
+    pub(crate) fn releasable_index(&self, now: Instant) -> u64 {
+        let hold = self.retention_hold.get().filter(|it| now < it.until);
+        hold.map_or(u64::MAX, |it| it.index)
+    }
+}
+
+impl RestoreLoads {
+    /// Whether an elected replica has to wait. If so, its load is requested.
+    pub(super) fn must_wait(
+        &self,
+        image: &MetadataImage,
+        key: PartitionKey,
+        epoch: LeaderEpoch,
+    ) -> bool {
+        if backup_config(image).restore_sequence.is_none() {
+            self.complete.borrow_mut().clear();
+            return false;
+        }
+        if self.complete.borrow().get(&key) == Some(&epoch) {
+            return false;
+        }
+        self.wanted.borrow_mut().insert(key);
+        self.changed.notify();
+        true
+    }
+}

@@ -1,0 +1,427 @@
+//! Brings the copies of a shard's partitions up to a cut. It always reads the local log, also to
+//! merge pieces, so a copy loses what retention and compaction have removed.
+
+use std::ops::Range;
+use std::pin::pin;
+use std::rc::Rc;
+
+use control_api::share::PartitionId;
+use control_api::tiering::RemoteLog;
+use futures::{StreamExt, stream};
+
+use super::plan::{self, LEVEL_MAX, Merge};
+use super::shared::SharedWriter;
+use crate::io::objects::{Cause, StoreError};
+use crate::io::{Instant, Io};
+use crate::log::remote::editor::ManifestEditor;
+use crate::log::remote::expiry::Expiry;
+use crate::log::remote::source::BatchSource;
+use crate::log::remote::upload::{UploadError, upload};
+use crate::log::{Level, Offset, ReadError};
+use crate::messages::backup::{Copied, CopyRequest, CopyTask, Obstacle, Sample};
+use crate::messages::catalog::{BackupNames, Entry, GENERATION_RANDOM_BITS, LogCopy};
+use crate::partition::Partition;
+use crate::shard::Shard;
+use crate::shard::internal_client::key_of;
+use crate::task::pace::give_way;
+use crate::task::select;
+use crate::tiering::job::is_sole_replica;
+
+/// No partition is begun after this long, so that the coordinator hears of the progress.
+const PASS_MS: u64 = 10_000;
+/// From the start of a pass, for the records of the cut to be committed.
+const COMMIT_WAIT_MS: u64 = 2_000;
+/// Each holds up to one piece in memory, or has objects in flight.
+const PARTITIONS_IN_FLIGHT: usize = 4;
+/// At the last level, a partition gets objects of its own for this part of the usual size.
+const SMALL_BASE_DIVISOR: u64 = 64;
+
+/// One request on one shard.
+struct Pass<'a, I: Io> {
+    shard: &'a Shard<I>,
+    names: &'a BackupNames,
+    shared: SharedWriter<'a, I>,
+    sequence: u64,
+    started: Instant,
+    /// Merges and rewrites begin only until then, because the cut waits for them.
+    upkeep_deadline: Instant,
+}
+
+/// One partition in a pass.
+struct Copier<'a, I: Io> {
+    pass: &'a Pass<'a, I>,
+    partition: &'a Partition<I>,
+    source: BatchSource<'a, I>,
+    sample: &'a Sample,
+    garbage: Vec<String>,
+}
+
+impl From<ReadError> for Obstacle {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::OffsetOutOfRange { .. } | ReadError::NotKnownYet => Obstacle::Outdated,
+            ReadError::Damaged(_) | ReadError::Io(_) => Obstacle::Read(error.to_string()),
+        }
+    }
+}
+
+impl From<StoreError> for Obstacle {
+    fn from(error: StoreError) -> Self {
+        Obstacle::Store(error.to_string())
+    }
+}
+
+pub(super) async fn copy<I: Io>(shard: &Shard<I>, request: &CopyRequest) -> Vec<Copied> {
+    let names = shard.with_image(|image| BackupNames::new(&image.cluster_id));
+    let started = shard.io.now();
+    let pass = Pass {
+        shard,
+        names: &names,
+        shared: SharedWriter::new(
+            &shard.io,
+            &shard.partitions.remote,
+            &names,
+            request.sequence,
+        ),
+        sequence: request.sequence,
+        started,
+        upkeep_deadline: started.after_ms((request.interval_ms / 2).min(PASS_MS)),
+    };
+    let own = request
+        .tasks
+        .iter()
+        .filter_map(|task| Some((task, pass.led(&task.sample)?)));
+    let own = Vec::from_iter(own);
+    let pending = |(task, partition): &(&CopyTask, Rc<Partition<I>>)| {
+        partition
+            .log()
+            .bytes_from(Offset(task.entry.copy.end.max(task.sample.start)))
+    };
+    // At full speed the uploads would delay the producers' flushes.
+    let rate = own.iter().map(pending).sum::<u64>() * 2_000 / request.interval_ms.max(1);
+    shard.backup.upload_rate.update(|it| it.max(rate));
+
+    let results = stream::iter(own).map(async |(task, partition)| {
+        give_way().await;
+        (task, pass.copy_partition(task, &partition).await)
+    });
+    let results: Vec<_> = results
+        .buffer_unordered(PARTITIONS_IN_FLIGHT)
+        .collect()
+        .await;
+    pass.shared.flush().await;
+    let checked = results.into_iter().map(|(task, copied)| {
+        let mut pieces = copied.entry.copies().flat_map(|it| &it.pieces);
+        let is_lost = pieces.any(|it| pass.shared.is_lost(it));
+        drop(pieces);
+        match pass.shared.failure().filter(|_| is_lost) {
+            Some(error) => unchanged(task, Some(error.into())),
+            None => copied,
+        }
+    });
+    checked.collect()
+}
+
+fn unchanged(task: &CopyTask, obstacle: Option<Obstacle>) -> Copied {
+    Copied {
+        partition: task.sample.partition,
+        entry: task.entry.clone(),
+        garbage: Vec::new(),
+        obstacle,
+    }
+}
+
+impl<I: Io> Pass<'_, I> {
+    /// The partition, if this shard leads it in the epoch of the sample. Its log has only grown then.
+    fn led(&self, sample: &Sample) -> Option<Rc<Partition<I>>> {
+        let partition = self.shard.open_partition(key_of(sample.partition))?;
+        (partition.leads() && partition.leader_epoch() == sample.leader_epoch).then_some(partition)
+    }
+
+    async fn copy_partition(&self, task: &CopyTask, partition: &Partition<I>) -> Copied {
+        if let Some(error) = self.shared.failure() {
+            return unchanged(task, Some(error.into()));
+        }
+        if self.shard.io.now() >= self.started.after_ms(PASS_MS) {
+            return unchanged(task, None);
+        }
+        let _pin = partition.mobility().pin();
+        let is_sole = is_sole_replica(self.shard, key_of(task.sample.partition));
+        let mut copier = Copier {
+            pass: self,
+            partition,
+            source: BatchSource::new(partition.log(), is_sole),
+            sample: &task.sample,
+            garbage: Vec::new(),
+        };
+        let mut entry = task.entry.clone();
+        let obstacle = Box::pin(copier.run(&mut entry, task.accepts_total_loss))
+            .await
+            .err();
+        let gaps = &self.shard.partitions.remote.store.metrics.gaps;
+        gaps.inc_by(copier.source.take_skipped_ranges());
+        if self.led(&task.sample).is_none() {
+            return unchanged(task, Some(Obstacle::Outdated));
+        }
+        Copied {
+            partition: task.sample.partition,
+            entry,
+            garbage: copier.garbage,
+            obstacle,
+        }
+    }
+}
+
+impl<I: Io> Copier<'_, I> {
+    async fn run(&mut self, entry: &mut Entry, accepts_total_loss: bool) -> Result<(), Obstacle> {
+        let sample = self.sample;
+        let io = &self.pass.shard.io;
+        let committed = self
+            .partition
+            .log()
+            .wait(Offset(sample.end), Level::Visible);
+        select::until(io, self.pass.started.after_ms(COMMIT_WAIT_MS), committed).await;
+        // A new leader's high watermark may be below the end of the copy.
+        let end = sample.end.min(self.partition.high_watermark().0);
+        if let Some(kept) = self.divergence(&entry.copy) {
+            if kept == 0 && !accepts_total_loss {
+                return Err(Obstacle::TotalLoss);
+            }
+            tracing::error!(
+                partition = %self.partition.identity(), from = kept, to = entry.copy.end,
+                "the leader lacks records that the backup has; the backup gives them up"
+            );
+            self.begin_again(entry);
+        }
+        if sample.start < entry.start || !self.has_tombstones_for(&entry.copy, entry.copy.end) {
+            self.begin_again(entry);
+        }
+        entry.start = sample.start;
+        plan::drop_expired(&mut entry.copy, sample.start);
+        let reached = entry.copy.end;
+        let extended = self.extend(&mut entry.copy, end).await;
+        if entry.copy.end != reached {
+            entry.commits.clear();
+        }
+        extended?;
+        if end < sample.end {
+            return Err(Obstacle::Uncommitted);
+        }
+        if self.has_time_for_upkeep() {
+            self.rewrite(entry).await?;
+        }
+        Ok(())
+    }
+
+    /// The offset from which the log differs from the copy, if it does.
+    fn divergence(&self, copy: &LogCopy) -> Option<i64> {
+        let log = self.partition.log();
+        let last = Offset(copy.end - 1);
+        let epoch = copy.last_epoch.filter(|_| copy.end > self.sample.start)?;
+        let agrees = copy.end <= self.sample.end
+            && (last < log.log_start() || log.epoch_at(last).is_some_and(|it| it.0 == epoch));
+        let kept = self.partition.offsets().epoch_end(epoch).end_offset;
+        (!agrees).then_some(kept.max(self.sample.start).min(self.sample.end))
+    }
+
+    fn begin_again(&self, entry: &mut Entry) {
+        entry.copy = LogCopy::default();
+        entry.rewrite = None;
+        entry.commits.clear();
+        entry.as_of = Default::default();
+    }
+
+    /// Whether the log from `from` on still has every tombstone of the values in the copy.
+    fn has_tombstones_for(&self, copy: &LogCopy, from: i64) -> bool {
+        let removed_end = self.partition.log().cleaner().removed_tombstones_end();
+        from <= self.sample.start || removed_end.0 <= from.max(copy.cleaned)
+    }
+
+    /// Whether batches that the copy has may be read again now without spoiling the cut.
+    fn may_read_again(&self, copy: &LogCopy, from: i64) -> bool {
+        let log = self.partition.log();
+        log.log_start().0 <= from
+            && log.cleaner().superseding_end().0 <= from.max(self.sample.stable_end)
+            && self.has_tombstones_for(copy, from)
+    }
+
+    fn has_time_for_upkeep(&self) -> bool {
+        self.pass.shard.io.now() < self.pass.upkeep_deadline
+    }
+
+    fn bytes_between(&self, from: i64, to: i64) -> u64 {
+        let log = self.partition.log();
+        log.bytes_from(Offset(from))
+            .saturating_sub(log.bytes_from(Offset(to)))
+    }
+
+    /// Less than this goes into a shared object.
+    fn piece_bytes_max(&self) -> u64 {
+        self.pass.shard.partitions.remote.sizes().object_bytes as u64 / 2
+    }
+
+    /// Adds the batches up to `end`, or the first of them.
+    async fn extend(&mut self, copy: &mut LogCopy, end: i64) -> Result<(), Obstacle> {
+        let start = self.sample.start;
+        if copy.end <= start {
+            *copy = LogCopy {
+                end: start,
+                cleaned: self.partition.log().cleaner().cleaned().0,
+                begun_ms: self.pass.shard.io.wall_clock_ms(),
+                ..LogCopy::default()
+            };
+        }
+        let end = end.max(copy.end);
+        let merge = plan::due_merge(copy, self.pass.sequence).filter(|it| {
+            let from = plan::start_of_piece(copy, it.first, start);
+            self.has_time_for_upkeep() && self.may_read_again(copy, from)
+        });
+        let base_end = plan::start_of_piece(copy, 0, start);
+        let base_bytes_min = match &merge {
+            Some(it) if it.level == LEVEL_MAX => self.piece_bytes_max() / SMALL_BASE_DIVISOR,
+            _ => self.piece_bytes_max(),
+        };
+        let is_busy = self.bytes_between(copy.end, end) >= self.piece_bytes_max();
+        let extends_base = self.bytes_between(base_end, end) >= base_bytes_min
+            && (copy.pieces.is_empty()
+                || (is_busy || self.has_time_for_upkeep()) && self.may_read_again(copy, base_end));
+        if extends_base {
+            return self.extend_base(copy, base_end..end).await;
+        }
+        if plan::has_expired_objects(copy, start) && self.has_time_for_upkeep() {
+            self.extend_base(copy, base_end..base_end).await?;
+        }
+        let merge = merge.unwrap_or(Merge {
+            first: copy.pieces.len(),
+            level: 0,
+        });
+        self.add_piece(copy, merge, end).await
+    }
+
+    async fn add_piece(&self, copy: &mut LogCopy, merge: Merge, end: i64) -> Result<(), Obstacle> {
+        let from = plan::start_of_piece(copy, merge.first, self.sample.start);
+        if from >= end {
+            return Ok(());
+        }
+        let mut batches = Vec::new();
+        let mut next = Offset(from);
+        let bytes_max = self.piece_bytes_max() as usize;
+        let step_bytes = self.pass.shard.partitions.remote.sizes().block_bytes;
+        while next.0 < end && batches.len() < bytes_max {
+            next = (self
+                .source
+                .read_into(next..Offset(end), step_bytes, &mut batches))
+            .await?;
+            give_way().await;
+        }
+        self.note_read(copy, from..next.0)?;
+        let piece = self.pass.shared.add(batches, next.0, merge.level).await;
+        let replaced = copy.pieces[merge.first..].partition_point(|it| it.end <= piece.end);
+        (copy.pieces).splice(merge.first..merge.first + replaced, [piece]);
+        Ok(())
+    }
+
+    /// Uploads objects of the partition's own, and removes those that have expired.
+    async fn extend_base(
+        &mut self,
+        copy: &mut LogCopy,
+        offsets: Range<i64>,
+    ) -> Result<(), Obstacle> {
+        let tier = &self.pass.shard.partitions.remote;
+        let start = self.sample.start;
+        let mut base = copy
+            .base
+            .unwrap_or_else(|| self.new_base(self.sample.partition));
+        base.start = start;
+        let directory = self.pass.names.base(base.generation, self.sample.partition);
+        let mut editor = match ManifestEditor::open(tier, &directory, &base).await {
+            Err(error) if matches!(error.cause, Cause::NotFound | Cause::Corrupt) => {
+                tracing::error!(partition = %self.partition.identity(), %error, "a manifest of the backup is lost; copying the log again");
+                *copy = LogCopy::default();
+                return Err(Obstacle::Outdated);
+            }
+            opened => opened?,
+        };
+        editor
+            .expire(&mut Expiry::new(&base, 0, (None, None), 0))
+            .await?;
+        let range = Offset(offsets.start)..Offset(offsets.end);
+        let epochs = self.partition.log().epochs();
+        let mut failure = None;
+        let mut objects = pin!(upload(
+            tier,
+            &self.source,
+            &directory,
+            editor.sequence(),
+            range
+        ));
+        while failure.is_none()
+            && let Some(object) = objects.next().await
+        {
+            match object {
+                Ok(object) => editor.append(object, &epochs),
+                Err(UploadError::Read(error)) => failure = Some(error.into()),
+                Err(UploadError::Store(error)) => failure = Some(error.into()),
+            }
+        }
+        let end = editor.end().0;
+        if let Some(obstacle) = failure.take_if(|_| end <= offsets.start) {
+            return Err(obstacle);
+        }
+        let stored = editor.store().await?;
+        if end > offsets.start {
+            self.note_read(copy, offsets.start..end)?;
+        }
+        base.manifest = stored.summary;
+        copy.base = Some(base);
+        copy.pieces.retain(|it| it.end > end);
+        self.garbage.extend(stored.garbage);
+        failure.map_or(Ok(()), Err)
+    }
+
+    fn new_base(&self, (origin, _): PartitionId) -> RemoteLog {
+        let random = self.pass.shard.io.random_u64() >> (u64::BITS - GENERATION_RANDOM_BITS);
+        RemoteLog {
+            generation: self.pass.sequence << GENERATION_RANDOM_BITS | random,
+            origin,
+            ..RemoteLog::default()
+        }
+    }
+
+    /// Accounts for batches that join the copy. The cleaner may have run while they were read.
+    fn note_read(&self, copy: &mut LogCopy, offsets: Range<i64>) -> Result<(), Obstacle> {
+        let log = self.partition.log();
+        if !self.has_tombstones_for(copy, offsets.start) {
+            return Err(Obstacle::Outdated);
+        }
+        if offsets.end > copy.end {
+            let epoch = log.epoch_at(Offset(offsets.end - 1));
+            copy.last_epoch = Some(epoch.ok_or(Obstacle::Outdated)?.0);
+            copy.end = offsets.end;
+        }
+        let superseding_end = log.cleaner().superseding_end().0;
+        if offsets.start < superseding_end {
+            copy.superseding_end = copy.superseding_end.max(superseding_end);
+        }
+        Ok(())
+    }
+
+    /// Takes one step in copying a compacted log again.
+    async fn rewrite(&mut self, entry: &mut Entry) -> Result<(), Obstacle> {
+        let sample = self.sample;
+        let now_ms = self.pass.shard.io.wall_clock_ms();
+        let is_due = plan::is_rewrite_due(&entry.copy, sample, now_ms);
+        let known = entry.rewrite.take();
+        let known = known.filter(|it| self.has_tombstones_for(it, it.end));
+        let Some(mut copy) = known.or_else(|| is_due.then(LogCopy::default)) else {
+            return Ok(());
+        };
+        plan::drop_expired(&mut copy, sample.start);
+        let extended = self.extend(&mut copy, sample.end).await;
+        match copy.end == sample.end && copy.superseding_end <= sample.stable_end {
+            true => entry.copy = copy,
+            false => entry.rewrite = Some(copy),
+        }
+        extended
+    }
+}

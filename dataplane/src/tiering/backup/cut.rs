@@ -1,0 +1,147 @@
+//! Takes a cut: the metadata, the `offsets` state and the end of every log, as of one moment.
+//!
+//! ```text
+//! close all gates --> pin `offsets`, read the metadata index --> sample the logs --> open the gates
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use control_api::calls::MetadataIndex;
+use control_api::ids::BrokerId;
+use control_api::image::MetadataImage;
+use control_api::offsets_export::ExportStep;
+use control_api::share::PartitionId;
+use futures::future::{join, join_all};
+
+use crate::io::{Instant, Io};
+use crate::messages::backup::{BackupRequest, BackupResponse, Sample};
+use crate::replica::probe::call_for_backup;
+use crate::shard::Shard;
+use crate::task::select;
+
+const METADATA_WAIT_MS_MAX: u64 = 5_000;
+const RESPONSE_MS_MAX: u64 = 3_000;
+
+pub(super) struct Cut {
+    /// Names the export of the `offsets` state.
+    pub(super) token: u64,
+    pub(super) taken_ms: i64,
+    pub(super) image: Arc<MetadataImage>,
+    /// Of the partitions that have a leader. A tiered one starts where its remote tier ends.
+    pub(super) samples: BTreeMap<PartitionId, Sample>,
+}
+
+/// Asks all shards of one broker.
+pub(super) async fn ask<I: Io>(
+    shard: &Shard<I>,
+    broker: BrokerId,
+    request: &BackupRequest,
+    deadline: Instant,
+) -> Result<BackupResponse> {
+    let asking = async {
+        match broker == shard.broker {
+            true => Ok(shard.backup.ask_shards(request).await),
+            false => call_for_backup(&shard.services, broker, request).await,
+        }
+    };
+    let response = select::until(&shard.io, deadline, asking).await;
+    let response = response.with_context(|| format!("broker {broker} did not respond in time"))?;
+    let response = response.with_context(|| format!("cannot call broker {broker}"))?;
+    match response.refusal {
+        Some(reason) => bail!("broker {broker}: {reason}"),
+        None => Ok(response),
+    }
+}
+
+/// Returns the live brokers that respond. Only their consumers wait for a cut.
+pub(super) async fn announce<I: Io>(
+    shard: &Shard<I>,
+    recovery_point_ms: i64,
+    is_in_round: bool,
+) -> Vec<BrokerId> {
+    let request = BackupRequest::Announce {
+        coordinator: shard.broker.0,
+        recovery_point_ms,
+        is_in_round,
+    };
+    let deadline = shard.io.now().after_ms(RESPONSE_MS_MAX);
+    let brokers = shard.with_image(|image| Vec::from_iter(image.live_brokers().map(|it| it.id)));
+    let asked = brokers.into_iter().map(async |broker| {
+        ask(shard, broker, &request, deadline)
+            .await
+            .ok()
+            .map(|_| broker)
+    });
+    join_all(asked).await.into_iter().flatten().collect()
+}
+
+/// Consumers on these brokers wait for at most `hold_ms`.
+pub(super) async fn take<I: Io>(
+    shard: &Shard<I>,
+    brokers: &[BrokerId],
+    hold_ms: u64,
+) -> Result<Cut> {
+    let token = shard.io.random_u64();
+    // Without the controllers, no consumer should wait.
+    shard.peers.call_controller(MetadataIndex).await?;
+    let taken_ms = shard.io.wall_clock_ms();
+    // Each gate stays closed for longer than this, because it closes later.
+    let deadline = shard.io.now().after_ms(hold_ms);
+    let ask_all = async |request: BackupRequest, deadline| {
+        let asked = brokers.iter().map(|it| ask(shard, *it, &request, deadline));
+        let responses = join_all(asked).await.into_iter();
+        responses.collect::<Result<Vec<_>>>()
+    };
+    let sampling = async {
+        ask_all(BackupRequest::Close { token, hold_ms }, deadline).await?;
+        let pinning = shard
+            .peers
+            .call_controller(ExportStep::Begin { token }.call());
+        let (pinned, index) = join(pinning, shard.peers.call_controller(MetadataIndex)).await;
+        pinned?;
+        let index = index?;
+        Ok((
+            index,
+            ask_all(BackupRequest::Sample { token }, deadline).await?,
+        ))
+    };
+    let sampled = select::until(&shard.io, deadline, sampling).await;
+    let sampled = sampled.filter(|_| shard.io.now() < deadline);
+    // A gate that misses this request opens by itself.
+    let open_deadline = shard.io.now().after_ms(RESPONSE_MS_MAX);
+    let _ = ask_all(BackupRequest::Open { token }, open_deadline).await;
+    let late = || Err(anyhow!("the cut took longer than {hold_ms} ms"));
+    let (index, responses) = sampled.unwrap_or_else(late)?;
+
+    let is_current = |image: &MetadataImage| image.index >= index;
+    let has_image = (shard
+        .metadata
+        .wait_for_image(METADATA_WAIT_MS_MAX, is_current))
+    .await;
+    ensure!(has_image, "this broker's metadata is behind");
+    let image = shard.image();
+    let samples = responses.into_iter().flat_map(|it| it.samples);
+    let samples = samples.filter_map(|it| Some((it.partition, against_image(&image, it)?)));
+    Ok(Cut {
+        token,
+        taken_ms,
+        samples: samples.collect(),
+        image,
+    })
+}
+
+/// `None` if the sample is from a deposed leader, or does not continue the remote tier.
+fn against_image(image: &MetadataImage, mut sample: Sample) -> Option<Sample> {
+    let (topic, number) = sample.partition;
+    let record = image.topics.get(&topic)?.partitions.get(number as usize)?;
+    if let Some(remote) = image.replica_state(topic, number).and_then(|it| it.remote) {
+        let continues = remote.is_empty() || sample.start <= remote.end();
+        if !continues || remote.end() > sample.stable_end {
+            return None;
+        }
+        sample.start = sample.start.max(remote.end());
+    }
+    (record.leader_epoch.0 == sample.leader_epoch).then_some(sample)
+}

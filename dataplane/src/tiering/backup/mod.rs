@@ -1,0 +1,51 @@
+//! The continuous backup (`docs/internals/backup.md`).
+//!
+//! ```text
+//! coordinator.rs  one broker's rounds         worker.rs  what each shard does for it
+//! cut.rs          takes a consistent cut      copier.rs  uploads a shard's records
+//! sweep.rs        finds dead objects          shared.rs  objects with pieces of many partitions
+//! monitor.rs      metrics and `status`        plan.rs    what a partition needs
+//!                                             loader.rs  fills the logs of a restored cluster
+//! ```
+
+pub(super) mod coordinator;
+mod copier;
+mod cut;
+mod loader;
+pub(super) mod monitor;
+mod plan;
+mod shared;
+mod sweep;
+mod worker;
+
+use std::rc::Rc;
+
+use futures::channel::mpsc;
+
+use crate::io::Io;
+use crate::shard::Shard;
+use crate::shard::backup_port::Envelope;
+
+/// A shard's ends of the channels between a broker's shards.
+pub(crate) struct Channels {
+    shards: Vec<mpsc::UnboundedSender<Envelope>>,
+    inbox: mpsc::UnboundedReceiver<Envelope>,
+}
+
+pub(crate) fn channels(shards: usize) -> impl Iterator<Item = Channels> {
+    let (senders, inboxes): (Vec<_>, Vec<_>) = (0..shards).map(|_| mpsc::unbounded()).unzip();
+    inboxes.into_iter().map(move |inbox| Channels {
+        shards: senders.clone(),
+        inbox,
+    })
+}
+
+/// Starts the tasks that every shard has. The coordinator is a part of `snapshots.rs`.
+pub(crate) fn start<I: Io>(shard: &Rc<Shard<I>>, channels: Channels) {
+    shard.backup.shards.get_or_init(|| channels.shards);
+    shard.io.spawn(worker::run(shard.clone(), channels.inbox));
+    shard.io.spawn(loader::run(shard.clone()));
+    if shard.id.0 == 0 {
+        shard.io.spawn(monitor::run(shard.clone()));
+    }
+}

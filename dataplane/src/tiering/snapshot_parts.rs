@@ -1,0 +1,133 @@
+//! Stores the parts of one snapshot: the pages of the `offsets` state, and then the image.
+
+use std::sync::Arc;
+
+use anyhow::Result;
+use control_api::calls::ExportOffsets;
+use control_api::image::MetadataImage;
+use control_api::level::Level;
+use control_api::offsets_export::ExportStep;
+use control_api::secured::SecretSource;
+use control_api::tiering::{OffsetPage, StoreClaim};
+
+use crate::io::Io;
+use crate::log::remote::snapshot::{BackupParts, SnapshotId, encode_first_part, encode_page};
+use crate::messages::catalog::Catalog;
+use crate::shard::Shard;
+
+pub(super) struct PartWriter<'a, I: Io> {
+    shard: &'a Shard<I>,
+    claim: StoreClaim,
+    image: Arc<MetadataImage>,
+    snapshot: SnapshotId,
+}
+
+impl<'a, I: Io> PartWriter<'a, I> {
+    pub(super) fn new(
+        shard: &'a Shard<I>,
+        claim: StoreClaim,
+        image: Arc<MetadataImage>,
+        taken_ms: i64,
+    ) -> Self {
+        let snapshot = SnapshotId {
+            id: shard.partitions.remote.new_id(claim.sequence),
+            offset_pages: 0,
+            taken_ms,
+        };
+        PartWriter {
+            shard,
+            claim,
+            image,
+            snapshot,
+        }
+    }
+
+    /// Without a backup. The offsets are read after the image, so a group is not behind the records
+    /// that a restore brings back.
+    pub(super) async fn store_plain(&mut self) -> Result<SnapshotId> {
+        let shard = self.shard;
+        let token = (self.image.feature_level >= Level::BACKUP).then(|| shard.io.random_u64());
+        if let Some(token) = token {
+            shard
+                .peers
+                .call_controller(ExportStep::Begin { token }.call())
+                .await?;
+        }
+        if let Some(last) = self.store_pages_but_last(token, |_| ()).await? {
+            self.store_page(last).await?;
+        }
+        self.store_image(None).await
+    }
+
+    /// `token` names an export that has begun. Returns the last page, if there is any.
+    pub(super) async fn store_pages_but_last(
+        &mut self,
+        token: Option<u64>,
+        mut inspect: impl FnMut(&OffsetPage),
+    ) -> Result<Option<OffsetPage>> {
+        let mut last: Option<OffsetPage> = None;
+        for number in 0.. {
+            let call = match token {
+                Some(token) => ExportStep::Page { token, number }.call(),
+                None => ExportOffsets {
+                    after: last.as_ref().and_then(OffsetPage::last_key),
+                },
+            };
+            let page = self.shard.peers.call_controller(call).await?;
+            if page.0.is_empty() {
+                break;
+            }
+            inspect(&page);
+            if let Some(previous) = last.replace(page) {
+                self.store_page(previous).await?;
+            }
+        }
+        Ok(last)
+    }
+
+    async fn store_page(&mut self, page: OffsetPage) -> Result<()> {
+        self.snapshot.offset_pages += 1;
+        let level = self.image.feature_level;
+        let name = self.part_name(self.snapshot.offset_pages);
+        let store = &self.shard.partitions.remote.store;
+        Ok(store
+            .put_encoded(name, Box::new(move || encode_page(level, page)))
+            .await?)
+    }
+
+    /// The last part. A backup adds its catalog and the last page.
+    pub(super) async fn store_image(
+        &self,
+        backup: Option<(Arc<Catalog>, Option<OffsetPage>)>,
+    ) -> Result<SnapshotId> {
+        let secret = match &self.shard.secret {
+            SecretSource::File(secret) => Some(secret.clone()),
+            SecretSource::None | SecretSource::Tls(_) => None,
+        };
+        let name = self.part_name(0);
+        let salt = format!("{name} {}", self.claim.token);
+        let image = self.image.clone();
+        let encode = move || {
+            let parts = backup.map(|(catalog, page)| BackupParts {
+                catalog: catalog.encode(),
+                last_page: page.map_or_else(Vec::new, |it| encode_page(image.feature_level, it)),
+            });
+            encode_first_part(&image, secret.as_ref(), salt.as_bytes(), parts.as_ref())
+        };
+        let store = &self.shard.partitions.remote.store;
+        store.put_encoded(name, Box::new(encode)).await?;
+        Ok(self.snapshot)
+    }
+
+    /// After a failure. What stays goes with the old snapshots.
+    pub(super) async fn discard(&self) {
+        let names = Vec::from_iter((1..=self.snapshot.offset_pages).map(|it| self.part_name(it)));
+        if !names.is_empty() {
+            let _ = self.shard.partitions.remote.store.delete(names).await;
+        }
+    }
+
+    fn part_name(&self, part: u32) -> String {
+        self.snapshot.part_name(&self.image.cluster_id, part)
+    }
+}
