@@ -7,6 +7,10 @@ mod credentials;
 pub(crate) mod embedded;
 mod mirror;
 mod mirror_check;
+mod mirror_failback;
+mod mirror_records;
+mod mirror_reverse;
+mod mirror_rollback;
 mod serve;
 
 use self::args::{Command, CommandLine};

@@ -142,6 +142,12 @@ impl Client {
         self.call(&address, request, read).await
     }
 
+    /// The highest version of the API that a broker and this client both support.
+    pub async fn agreed_version(&mut self, api: wire::ApiKey) -> Result<i16> {
+        let address = self.any_broker().await?;
+        self.connection(&address).await?.0.versions().agreed(api)
+    }
+
     /// Like `call`, sent to a coordinator and retried while that changes.
     pub async fn call_coordinator<R: Request, T>(
         &mut self,

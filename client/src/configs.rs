@@ -85,6 +85,37 @@ impl Client {
         .await
     }
 
+    /// One config of each of these topics. A topic that lacks it, or may not be described, is left out.
+    pub async fn topic_config_values(
+        &mut self,
+        topics: &[&str],
+        key: &str,
+    ) -> Result<BTreeMap<String, String>> {
+        const TOPICS_PER_REQUEST: usize = 100;
+        let keys = [key];
+        let mut values = BTreeMap::new();
+        for topics in topics.chunks(TOPICS_PER_REQUEST) {
+            let resources = Vec::from_iter(topics.iter().map(|name| DescribeConfigsResource {
+                resource_type: TOPIC,
+                resource_name: name,
+                configuration_keys: Some(Array::from(&keys)),
+            }));
+            let request = DescribeConfigsRequest {
+                resources: Array::from(&resources),
+                ..Default::default()
+            };
+            let found = self.call_any(&request, |response| {
+                let found = response.results.iter().filter_map(|result| {
+                    let config = result.configs.iter().find(|it| it.name == key)?;
+                    Some((result.resource_name.to_owned(), config.value?.to_owned()))
+                });
+                Ok(Vec::from_iter(found))
+            });
+            values.extend(found.await?);
+        }
+        Ok(values)
+    }
+
     /// Applies all changes or none. A change without a value restores the default.
     pub async fn alter_configs(
         &mut self,

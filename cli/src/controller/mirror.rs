@@ -3,6 +3,8 @@
 use super::admin::{check_target, client, form, on_runtime, show};
 use super::args::AskArgs;
 use super::mirror_check;
+use super::mirror_failback::{self, Clusters, ReverseOptions};
+use crate::client_options::BrokerOptions;
 use crate::confirm::Confirmation;
 use crate::target::{Access, Sources};
 use anyhow::{Context, Result};
@@ -23,6 +25,8 @@ pub(crate) enum Command {
     Check {
         #[command(flatten)]
         source: SourceArgs,
+        #[command(flatten)]
+        destination: BrokerOptions,
         /// Print JSON instead of a table
         #[arg(long)]
         json: bool,
@@ -64,6 +68,48 @@ pub(crate) enum Command {
         timeout: u64,
         #[command(flatten)]
         confirmation: Confirmation,
+    },
+    /// Make this cluster's topics copies of the ones that were promoted from them, from the cut on. Run it against the former source
+    Reverse {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        source: SourceArgs,
+        #[command(flatten)]
+        brokers: BrokerOptions,
+        /// A directory for the records here that the source lacks, as after a forced promotion
+        #[arg(long, value_name = "DIRECTORY", value_parser = parse::path())]
+        save_to: Option<PathBuf>,
+        #[command(flatten)]
+        limits: Limits,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
+    /// Append what promoted topics got since their cut to the cluster that they came from, and set their groups' offsets there
+    Rollback {
+        /// One or more brokers of the former source, separated by commas
+        #[arg(long, required = true, value_name = "HOST:PORT", value_parser = parse_addresses)]
+        source: Vec<Addresses>,
+        /// A properties file with the former source's TLS and SASL settings
+        #[arg(long, value_name = "FILE", value_parser = parse::path())]
+        source_config: Option<PathBuf>,
+        /// Roll back the promoted topics whose whole name matches; repeatable
+        #[arg(long, required = true, value_name = "REGEX")]
+        topic: Vec<String>,
+        #[command(flatten)]
+        brokers: BrokerOptions,
+        /// Print JSON instead of text
+        #[arg(long)]
+        json: bool,
+        #[command(flatten)]
+        confirmation: Confirmation,
+    },
+    /// Replace a mirror's address, settings file or filters. The copies that it has stay
+    Alter {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        changes: Alterations,
     },
     /// Stop copying for now
     Pause(Target),
@@ -120,13 +166,75 @@ pub(crate) struct SourceArgs {
 }
 
 #[derive(Args)]
+#[group(required = true, multiple = true)]
+pub(crate) struct Alterations {
+    /// One or more brokers of the same source cluster, separated by commas
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_addresses)]
+    source: Vec<Addresses>,
+    /// A properties file with the source's TLS and SASL settings, at this path on every broker
+    #[arg(long, value_name = "FILE", value_parser = parse::path())]
+    source_config: Option<PathBuf>,
+    /// Copy the topics whose whole name matches; repeatable
+    #[arg(long, value_name = "REGEX")]
+    topic: Vec<String>,
+    /// Leave out the topics whose whole name matches; repeatable. An empty text leaves out none
+    #[arg(long, value_name = "REGEX")]
+    exclude_topic: Vec<String>,
+    /// Copy the offsets of the groups whose whole name matches; repeatable
+    #[arg(long, value_name = "REGEX")]
+    group: Vec<String>,
+    /// Whether to copy ACLs
+    #[arg(long, value_name = "BOOL")]
+    acls: Option<bool>,
+    /// Whether to copy quotas
+    #[arg(long, value_name = "BOOL")]
+    quotas: Option<bool>,
+}
+
+impl Alterations {
+    fn apply(self, definition: &mut MirrorDefinition) -> Result<()> {
+        let replace = |list: &mut Vec<String>, new: Vec<String>| {
+            if !new.is_empty() {
+                *list = new;
+            }
+        };
+        replace(&mut definition.bootstrap, Addresses::concat(&self.source));
+        replace(&mut definition.filter.topics, self.topic);
+        replace(&mut definition.filter.excluded_topics, self.exclude_topic);
+        replace(&mut definition.filter.groups, self.group);
+        if let Some(path) = self.source_config {
+            definition.client_config = Some(absolute_text(path)?);
+        }
+        definition.copies_acls = self.acls.unwrap_or(definition.copies_acls);
+        definition.copies_quotas = self.quotas.unwrap_or(definition.copies_quotas);
+        Selection::new(&definition.filter).map(drop)
+    }
+}
+
+fn absolute_text(path: PathBuf) -> Result<String> {
+    let text = std::path::absolute(path)?.into_os_string().into_string();
+    text.ok()
+        .context("the path of --source-config is not UTF-8")
+}
+
+#[derive(Args)]
 pub(crate) struct Limits {
     /// Bytes per second for the whole mirror, such as 50MiB; 0 is no limit
     #[arg(long, value_name = "BYTES", value_parser = parse::size(BYTES, 0..=1_u64 << 40))]
     rate: Option<u64>,
-    /// Continue at the source's log start if it has deleted records before they were copied, instead of stopping the partition
+    /// Continue at the source's log start if it has deleted records before they were copied, instead of stopping the partition [default for a new mirror: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     skip_expired: Option<bool>,
+}
+
+impl Limits {
+    fn creation(&self, definition: MirrorDefinition) -> MirrorChange {
+        MirrorChange::Create {
+            definition,
+            bytes_per_second: self.rate.unwrap_or(0),
+            skips_expired: self.skip_expired.unwrap_or(true),
+        }
+    }
 }
 
 impl SourceArgs {
@@ -137,16 +245,9 @@ impl SourceArgs {
             groups: self.group,
         };
         Selection::new(&filter)?;
-        let path = self.source_config.map(std::path::absolute).transpose()?;
-        let path = path.map(|it| {
-            it.into_os_string()
-                .into_string()
-                .ok()
-                .context("the path of --source-config is not UTF-8")
-        });
         Ok(MirrorDefinition {
             bootstrap: Addresses::concat(&self.source),
-            client_config: path.transpose()?,
+            client_config: self.source_config.map(absolute_text).transpose()?,
             filter,
             replication_factor,
             copies_acls: !self.no_acls,
@@ -158,18 +259,87 @@ impl SourceArgs {
 pub(super) fn run(command: Command, sources: &Sources) -> Result<ExitCode> {
     let change = |target: &mut Target| check_target(&mut target.ask, sources, Access::Change);
     let answer = match command {
-        Command::Check { source, json } => mirror_check::run(&source.definition(None)?, form(json)),
+        Command::Check {
+            source,
+            destination,
+            json,
+        } => mirror_check::run(&source.definition(None)?, &destination.load()?, form(json)),
+        Command::Reverse {
+            mut target,
+            source,
+            brokers,
+            save_to,
+            limits,
+            confirmation,
+        } => {
+            let definition = source.definition(None)?;
+            let brokers = brokers.load()?;
+            let cluster = change(&mut target)?;
+            let clusters = Clusters {
+                brokers: &brokers,
+                cluster_id: cluster.id.as_deref(),
+                source: &definition,
+            };
+            let options = ReverseOptions {
+                mirror: &target.name,
+                creation: limits.creation(definition.clone()),
+                save_to: save_to.as_deref(),
+                form: form(target.ask.json),
+            };
+            with_mirrors(target.ask, async |it| {
+                mirror_failback::reverse(&it, &clusters, options, |risk| {
+                    confirmation.ask(&cluster, risk)
+                })
+                .await
+            })
+        }
+        Command::Rollback {
+            source,
+            source_config,
+            topic,
+            brokers,
+            json,
+            confirmation,
+        } => {
+            let source = SourceArgs {
+                source,
+                source_config,
+                topic,
+                exclude_topic: Vec::new(),
+                group: Vec::new(),
+                no_acls: true,
+                no_quotas: true,
+            };
+            let brokers = brokers.load()?;
+            let connecting =
+                crate::target::connect_brokers(sources, &brokers, None, Access::Change);
+            let cluster = kafka_client::block_on(async { Ok(connecting.await?.cluster) })?;
+            let clusters = Clusters {
+                brokers: &brokers,
+                cluster_id: None,
+                source: &source.definition(None)?,
+            };
+            mirror_failback::rollback(&clusters, form(json), |risk| {
+                confirmation.ask(&cluster, risk)
+            })
+        }
+        Command::Alter {
+            mut target,
+            changes,
+        } => {
+            change(&mut target)?;
+            with_mirrors(target.ask, async |it| {
+                it.alter(&target.name, |definition| changes.apply(definition))
+                    .await
+            })
+        }
         Command::Create {
             mut target,
             source,
             replicas,
             limits,
         } => {
-            let creation = MirrorChange::Create {
-                definition: source.definition(replicas)?,
-                bytes_per_second: limits.rate.unwrap_or(0),
-                skips_expired: limits.skip_expired.unwrap_or(false),
-            };
+            let creation = limits.creation(source.definition(replicas)?);
             change(&mut target)?;
             with_mirrors(target.ask, async |it| {
                 it.create(&target.name, creation).await

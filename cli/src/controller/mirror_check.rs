@@ -1,7 +1,10 @@
 //! `millrace mirror check`: reads a source cluster, and lists what a mirror would and would not copy.
 
-use anyhow::Result;
+use crate::target::Brokers;
+use anyhow::{Result, ensure};
 use config_tables::topic_config::TopicConfig;
+use control_api::handover::{CONFIG_KEY, Handover};
+use control_api::ids::TopicId;
 use control_api::mirror::MirrorDefinition;
 use controlplane::operator::{Answer, Form, Table};
 use dataplane::mirror::configs::translate;
@@ -14,9 +17,9 @@ use kafka_client::{Client, ErrorCode};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use wire::Array;
 use wire::messages::DescribeUserScramCredentialsRequest;
 use wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use wire::{ApiKey, Array};
 
 const TOPICS_PER_REQUEST: usize = 100;
 const SHORT_RETENTION_MS: u64 = 3_600_000;
@@ -71,12 +74,12 @@ impl Findings {
     }
 }
 
-pub(super) fn run(definition: &MirrorDefinition, form: Form) -> Result<Answer> {
-    let settings = Settings::install(
-        definition.client_config.as_deref().map(AsRef::as_ref),
-        "millrace",
-    )?;
-    let findings = kafka_client::block_on(inspect(definition, settings))?;
+pub(super) fn run(
+    definition: &MirrorDefinition,
+    destination: &Brokers,
+    form: Form,
+) -> Result<Answer> {
+    let findings = kafka_client::block_on(inspect(definition, destination))?;
     let text = match form {
         Form::Table => findings.table.text(),
         Form::Json => format!("{:#}\n", findings.table.json()),
@@ -87,13 +90,22 @@ pub(super) fn run(definition: &MirrorDefinition, form: Form) -> Result<Answer> {
     })
 }
 
-async fn inspect(definition: &MirrorDefinition, settings: Arc<Settings>) -> Result<Findings> {
-    let selection = Selection::new(&definition.filter)?;
-    let client = &mut Client::connect(
+pub(super) async fn connect_source(definition: &MirrorDefinition) -> Result<Client> {
+    let settings = definition
+        .client_config
+        .as_deref()
+        .map(|it| Settings::load(it.as_ref()));
+    let settings = Arc::new(settings.transpose()?.unwrap_or_default());
+    Client::connect(
         settings.bootstrap_addresses(definition.bootstrap.clone())?,
         settings,
     )
-    .await?;
+    .await
+}
+
+async fn inspect(definition: &MirrorDefinition, destination: &Brokers) -> Result<Findings> {
+    let selection = Selection::new(&definition.filter)?;
+    let client = &mut connect_source(definition).await?;
     let metadata = client.metadata_with_errors(None).await?;
     let mut findings = Findings {
         table: Table::new(&["kind", "name", "result", "detail"]),
@@ -106,6 +118,12 @@ async fn inspect(definition: &MirrorDefinition, settings: Arc<Settings>) -> Resu
             .map(String::as_str)
             .filter(|it| selection.has_topic(it)),
     );
+    inspect_version(client, &mut findings).await?;
+    for name in metadata.topics.keys() {
+        if let Some(reason) = selection.reason_to_omit(name) {
+            findings.add(Verdict::NotCopied, "topic", name, reason.to_owned());
+        }
+    }
     if names.is_empty() {
         findings.add(
             Verdict::Blocked,
@@ -122,7 +140,18 @@ async fn inspect(definition: &MirrorDefinition, settings: Arc<Settings>) -> Resu
         true => Some(client.acls().await.map(|it| it.len())),
         false => None,
     };
+    let has_acls = matches!(acls, Some(Ok(1..)));
     findings.add_count("ACLs", "--no-acls", acls);
+    if let Err(error) =
+        inspect_destination(destination, &metadata, &names, has_acls, &mut findings).await
+    {
+        findings.add(
+            Verdict::NotCopied,
+            "destination",
+            "*",
+            format!("not inspected: {error:#}"),
+        );
+    }
     let quotas = match definition.copies_quotas {
         true => Some(client.quotas().await.map(|it| it.len())),
         false => None,
@@ -149,6 +178,74 @@ async fn inspect(definition: &MirrorDefinition, settings: Arc<Settings>) -> Resu
         findings.add(Verdict::NotCopied, kind, "*", detail.to_owned());
     }
     Ok(findings)
+}
+
+/// A broker does not tell its release, but its versions of Fetch do.
+async fn inspect_version(client: &mut Client, findings: &mut Findings) -> Result<()> {
+    let (verdict, detail) = match client.agreed_version(ApiKey::Fetch).await? {
+        ..13 => (
+            Verdict::Blocked,
+            "older than Kafka 3.1, so it has no topic ids in fetches",
+        ),
+        13..15 => (Verdict::Copied, "compatible with Kafka 3.1 to 3.4"),
+        15 => (Verdict::Copied, "compatible with Kafka 3.5 or 3.6"),
+        16.. => (Verdict::Copied, "compatible with Kafka 3.7 or later"),
+    };
+    findings.add(verdict, "source version", "*", detail.to_owned());
+    Ok(())
+}
+
+async fn inspect_destination(
+    destination: &Brokers,
+    source: &Metadata,
+    names: &[&str],
+    has_acls: bool,
+    findings: &mut Findings,
+) -> Result<()> {
+    ensure!(
+        !destination.addresses.is_empty(),
+        "name its brokers with --bootstrap"
+    );
+    let mut client = destination.connect().await?;
+    let here = client.metadata(None).await?;
+    ensure!(
+        here.cluster_id != source.cluster_id,
+        "--bootstrap names the source"
+    );
+    let taken = Vec::from_iter(
+        names
+            .iter()
+            .copied()
+            .filter(|it| here.topics.contains_key(*it)),
+    );
+    let handovers = client.topic_config_values(&taken, CONFIG_KEY).await?;
+    for name in taken {
+        let handover = handovers
+            .get(name)
+            .and_then(|it| it.parse::<Handover>().ok());
+        let source_id = source.topic_ids.get(name).map(|it| TopicId(it.0));
+        if handover.is_none_or(|it| Some(it.source_id) != source_id) {
+            let detail = "the destination has another topic of this name; delete it, exclude it, or use `mirror reverse`";
+            findings.add(Verdict::Blocked, "destination", name, detail.to_owned());
+        }
+    }
+    if has_acls
+        && client
+            .acls()
+            .await
+            .is_err_and(|it| code_of(&it) == Some(ErrorCode::SecurityDisabled))
+    {
+        let detail =
+            "it has no authorizer, so anybody could read the copies; turn one on, or add --no-acls";
+        findings.add(Verdict::Blocked, "destination", "*", detail.to_owned());
+    }
+    findings.add(
+        Verdict::Copied,
+        "destination",
+        "*",
+        format!("{} brokers", here.brokers.len()),
+    );
+    Ok(())
 }
 
 async fn inspect_topics(
@@ -267,28 +364,31 @@ async fn inspect_groups(
         .into_iter()
         .filter(|it| selection.has_group(&it.0))
     {
-        if group.kind.eq_ignore_ascii_case(SHARE) {
-            findings.add(
-                Verdict::NotCopied,
+        let (kind, partitions) = match group.kind.eq_ignore_ascii_case(SHARE) {
+            true => (
                 "share group",
-                &name,
-                "let it finish its records at the source".to_owned(),
-            );
-            continue;
-        }
-        match client
-            .committed(&name)
-            .await
-            .map(|it| it.keys().filter(|key| selection.has_topic(&key.0)).count())
-        {
+                client
+                    .share_offsets(&name)
+                    .await
+                    .map(|it| Vec::from_iter(it.into_keys())),
+            ),
+            false => (
+                "group",
+                client
+                    .committed(&name)
+                    .await
+                    .map(|it| Vec::from_iter(it.into_keys())),
+            ),
+        };
+        match partitions.map(|it| it.iter().filter(|key| selection.has_topic(&key.0)).count()) {
             Ok(0) => {}
             Ok(count) => findings.add(
                 Verdict::Copied,
-                "group",
+                kind,
                 &name,
                 format!("{count} offsets; {}", group.state),
             ),
-            Err(error) => findings.add(Verdict::Blocked, "group", &name, format!("{error:#}")),
+            Err(error) => findings.add(Verdict::Blocked, kind, &name, format!("{error:#}")),
         }
     }
     Ok(())

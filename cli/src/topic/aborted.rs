@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use wire::BatchHeader;
 use wire::messages::fetch::PartitionData;
 
-pub(super) struct AbortedFilter {
+pub(crate) struct AbortedFilter {
     /// The first offset and the producer of each aborted transaction that the batches have not reached, the last one first.
     ahead: Vec<(i64, i64)>,
     /// The producers whose current transaction is aborted.
@@ -13,7 +13,7 @@ pub(super) struct AbortedFilter {
 
 impl AbortedFilter {
     /// A `read_uncommitted` response lists no transactions, so nothing is filtered.
-    pub(super) fn new(data: &PartitionData<'_>) -> Self {
+    pub(crate) fn new(data: &PartitionData<'_>) -> Self {
         let listed = data.aborted_transactions.iter().flat_map(|it| it.iter());
         let mut ahead: Vec<_> = listed.map(|it| (it.first_offset, it.producer_id)).collect();
         ahead.sort_unstable_by(|a, b| b.cmp(a));
@@ -24,7 +24,7 @@ impl AbortedFilter {
     }
 
     /// Whether a consumer skips the batch. It must see every batch in order, markers included.
-    pub(super) fn skips(&mut self, header: &BatchHeader, is_abort_marker: bool) -> bool {
+    pub(crate) fn skips(&mut self, header: &BatchHeader, is_abort_marker: bool) -> bool {
         while let Some((_, producer)) = self.ahead.pop_if(|it| it.0 <= header.last_offset()) {
             self.aborting.insert(producer);
         }

@@ -1,6 +1,6 @@
 //! `millrace topic`: its subcommands and their dispatch.
 
-mod aborted;
+pub(crate) mod aborted;
 mod admin;
 mod consume;
 mod inspect;

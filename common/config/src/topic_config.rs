@@ -397,6 +397,11 @@ pub fn is_reserved_topic(name: &str) -> bool {
     )
 }
 
+/// It is in no table, so nobody can set it, and only a request that names it gets it.
+#[doc(hidden)]
+pub static HANDOVER_KEY: ConfigKey = string("mirror.handover", "", &[], None)
+    .documented("The topic that this one is or was a copy of, and its cut.");
+
 /// The table's entry for a topic's key.
 pub fn topic_key(name: &str) -> Option<&'static ConfigKey> {
     TOPIC_KEYS.iter().find(|key| key.name == name)

@@ -14,6 +14,7 @@ mod digest;
 pub mod failures;
 pub mod frame;
 pub mod groups;
+pub mod handover;
 pub mod handshake;
 pub mod ids;
 pub mod image;

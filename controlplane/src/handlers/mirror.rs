@@ -9,6 +9,7 @@ use control_api::calls::{
     AddMirroredTopics, ChangeMirror, DescribeMirrors, Handler, ImportOffsets, Outcome,
     ReportMirror, Results,
 };
+use control_api::handover::Reversal;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use control_api::mirror::{
@@ -28,6 +29,7 @@ impl<B: Backend> Handler<ChangeMirror> for Handlers<B> {
         };
         self.change_meta::<()>(command).await?;
         match change {
+            _ if change.alteration().is_some() => info!(mirror = name, "mirror altered"),
             MirrorChange::Create { .. } => info!(mirror = name, "mirror created"),
             MirrorChange::Pause => info!(mirror = name, "mirror paused"),
             MirrorChange::Resume { .. } => info!(mirror = name, "mirror resumed"),
@@ -62,6 +64,11 @@ impl<B: Backend> Handler<AddMirroredTopics> for Handlers<B> {
         AddMirroredTopics { name, topics }: AddMirroredTopics,
     ) -> Outcome<AddMirroredTopics> {
         self.0.require_leader(RaftGroup::Meta)?;
+        if topics.iter().any(|it| Reversal::decode(it).is_some()) {
+            return self
+                .change_meta(MetaCommand::AddMirroredTopics { name, topics })
+                .await;
+        }
         let wanted = topics.iter().map(|it| it.topic.clone()).collect();
         let (settled, refused) = self.0.meta(|state| proposal::topics(state.image(), wanted));
         let accepted = topics

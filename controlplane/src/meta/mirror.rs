@@ -1,12 +1,14 @@
-//! Mirrors, and the states of their topics. A promotion is final: nothing changes a promoted topic's record back.
+//! Mirrors, and the states of their topics. Only a reversal makes a promoted topic a copy again.
 
-use super::{Change, topics};
+use super::{Change, handover, topics};
+use control_api::handover::Reversal;
 use control_api::ids::TopicId;
 use control_api::image::MetadataEvent;
+use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::mirror::{
     Drain, EmptiedPartition, MIRRORS_MAX, Mirror, MirrorChange, MirrorState, MirroredTopic,
-    NewMirroredTopic,
+    NewMirroredTopic, StopReason,
 };
 use std::collections::BTreeSet;
 
@@ -15,8 +17,11 @@ const NAME_BYTES_MAX: usize = 64;
 type Outcome = Result<(), ControlError>;
 
 pub(super) fn apply(change: &mut Change, name: &str, wanted: &MirrorChange) -> Outcome {
+    let has_handovers = change.image.feature_level >= Level::HANDOVERS;
+    let alteration = wanted.alteration().filter(|_| has_handovers);
     let mut mirror = match (change.image.mirrors.by_name.get(name), wanted) {
         (Some(known), _) => known.clone(),
+        (None, _) if alteration.is_some() => return Err(unknown(name)),
         (
             None,
             MirrorChange::Create {
@@ -36,9 +41,18 @@ pub(super) fn apply(change: &mut Change, name: &str, wanted: &MirrorChange) -> O
         (None, MirrorChange::Delete { .. }) => return Ok(()),
         (None, _) => return Err(unknown(name)),
     };
+    if let Some(definition) = alteration {
+        mirror.definition = definition.clone();
+    }
     match wanted {
         MirrorChange::Create { definition, .. } if *definition != mirror.definition => {
             return Err(invalid(format!("mirror {name} exists with other settings")));
+        }
+        // The operator asks for a new copy of the promoted topics that were deleted.
+        MirrorChange::Create { .. } if has_handovers && alteration.is_none() => {
+            mirror
+                .promoted
+                .retain(|it| change.image.topic(it).is_some());
         }
         MirrorChange::Create { .. } => {}
         MirrorChange::Pause => mirror.is_paused = true,
@@ -52,7 +66,8 @@ pub(super) fn apply(change: &mut Change, name: &str, wanted: &MirrorChange) -> O
             for id in own_topics(change, name) {
                 update(change, name, id, |it| {
                     it.state = MirrorState::Mirroring;
-                    it.stopped.clear();
+                    it.stopped
+                        .retain(|_, reason| has_handovers && is_divergence(*reason));
                 });
             }
         }
@@ -71,7 +86,9 @@ pub(super) fn apply(change: &mut Change, name: &str, wanted: &MirrorChange) -> O
             };
             for id in topics.clone().unwrap_or_else(|| own_topics(change, name)) {
                 update(change, name, id, |it| {
-                    it.state = MirrorState::Draining(drain)
+                    if !(has_handovers && drain.includes_all && it.is_deleted_at_source()) {
+                        it.state = MirrorState::Draining(drain);
+                    }
                 });
             }
         }
@@ -124,8 +141,12 @@ pub(super) fn apply(change: &mut Change, name: &str, wanted: &MirrorChange) -> O
         MirrorChange::Stop(partitions) => {
             for of_topic in partitions.chunk_by(|a, b| a.0 == b.0) {
                 update(change, name, of_topic[0].0, |it| {
-                    it.stopped
-                        .extend(of_topic.iter().map(|stop| (stop.1, stop.2)))
+                    for (_, number, reason) in of_topic {
+                        let known = it.stopped.entry(*number).or_insert(*reason);
+                        if !(has_handovers && is_divergence(*known)) {
+                            *known = *reason;
+                        }
+                    }
                 });
             }
         }
@@ -157,6 +178,14 @@ pub(super) fn apply(change: &mut Change, name: &str, wanted: &MirrorChange) -> O
     Ok(())
 }
 
+/// Whether the copy differs from the source, which no retry can change.
+fn is_divergence(reason: StopReason) -> bool {
+    matches!(
+        reason,
+        StopReason::Truncated | StopReason::Recreated | StopReason::TombstonesMissed
+    )
+}
+
 /// The topic is read-only from the entry that creates it.
 pub(super) fn add_topic(change: &mut Change, name: &str, new: &NewMirroredTopic) -> Outcome {
     let mirror = change
@@ -165,6 +194,18 @@ pub(super) fn add_topic(change: &mut Change, name: &str, new: &NewMirroredTopic)
         .by_name
         .get(name)
         .ok_or_else(|| unknown(name))?;
+    let reversal = Reversal::decode(new);
+    if let Some(step) = reversal.filter(|_| change.image.feature_level >= Level::HANDOVERS) {
+        let mut mirror = mirror.clone();
+        handover::reverse(change, name, new, step)?;
+        if mirror.promoted.remove(&new.topic.name) {
+            change.push(MetadataEvent::MirrorChanged {
+                name: name.to_owned(),
+                record: Some(mirror),
+            });
+        }
+        return Ok(());
+    }
     if change.image.topics.contains_key(&new.topic.id) {
         return Ok(());
     }
@@ -203,6 +244,7 @@ fn note_emptied(change: &mut Change, name: &str, of_topic: &[EmptiedPartition]) 
             .filter(is_from_leader)
             .map(|it| (it.partition, it.last)),
     );
+    handover::store_cuts(change, id, &epochs);
     update(change, name, id, |it| it.last_epochs.extend(epochs));
 }
 
@@ -257,11 +299,17 @@ fn promote(
     id: TopicId,
     end_sum: Option<i64>,
 ) {
+    let has_handovers = change.image.feature_level >= Level::HANDOVERS;
     let is_promoted = update(change, name, id, |it| {
         it.state = MirrorState::Promoted { end_sum };
         it.stopped.clear();
-        it.last_epochs.clear();
+        if !has_handovers {
+            it.last_epochs.clear();
+        }
     });
+    if is_promoted && has_handovers {
+        handover::await_cuts(change, id);
+    }
     let topic = change.image.topics.get(&id).filter(|_| is_promoted);
     mirror.promoted.extend(topic.map(|it| it.name.clone()));
 }

@@ -12,6 +12,7 @@ mod coordinators;
 mod deleted_topics;
 mod election;
 mod elections;
+mod handover;
 mod in_sync;
 mod integrity;
 mod legacy_election;

@@ -92,6 +92,9 @@ impl OffsetsState {
 
     /// A group that has had members takes nothing. Any other keeps the offsets that were committed or deleted here.
     pub(super) fn import_offsets(&mut self, import: &ImportedOffsets) -> Outcome {
+        if self.feature_level >= Level::HANDOVERS {
+            return self.import_by_partition(import);
+        }
         let (name, by) = (import.group.as_str(), import.authority());
         let known = self.groups.get(name);
         let is_stale = |key: &&(TopicId, u32)| {
@@ -129,7 +132,7 @@ impl OffsetsState {
                 .is_some_and(|group| group.offsets.values().any(|it| it.by > by))
     }
 
-    fn commit_offsets(
+    pub(super) fn commit_offsets(
         &mut self,
         name: &str,
         by: Authority,

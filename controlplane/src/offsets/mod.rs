@@ -14,6 +14,7 @@ mod expiry;
 pub(crate) mod export;
 pub(crate) mod growth;
 mod image;
+mod imports;
 mod members;
 pub(crate) mod ownership;
 mod packed;

@@ -226,6 +226,33 @@ impl ShareStore {
         }
     }
 
+    /// Stores a mirror's start offsets. Returns false if the group has fetched one of the
+    /// partitions here, which then keeps its state.
+    pub(super) fn import(
+        &mut self,
+        group: &str,
+        starts: &[(PartitionId, i64)],
+        sequence: u64,
+    ) -> bool {
+        let mut is_complete = true;
+        for (partition, start) in starts.iter().copied() {
+            let known = self.entry(group, partition);
+            if known.is_some_and(|it| it.token != NO_TOKEN) {
+                is_complete = false;
+            } else if known.is_none_or(|it| it.sequence <= sequence) {
+                let entry = Entry {
+                    state: DeliveryState::starting_at(start),
+                    leader_epoch: known.map_or(0, |it| it.leader_epoch),
+                    claim_request: 0,
+                    token: NO_TOKEN,
+                    sequence,
+                };
+                self.insert(group, partition, entry);
+            }
+        }
+        is_complete
+    }
+
     pub(super) fn remove_group(&mut self, group: &str) {
         let partitions = self.groups.take(group).unwrap_or_default();
         for (partition, entry) in partitions.iter() {

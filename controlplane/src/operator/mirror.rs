@@ -2,24 +2,30 @@
 
 use super::answers::{Answer, Form};
 use super::health::some;
-use super::mirror_status::{describe, lags, problems};
+use super::mirror_status::{describe, lags, notes, problems, waiting};
 use super::waiting::{ASK_TIME_MAX, LOOK_PAUSE, metadata};
 use anyhow::{Context, Result, bail, ensure};
-use control_api::calls::{ChangeMirror, DescribeMirrors};
+use control_api::calls::{AddMirroredTopics, ChangeMirror, DescribeMirrors, ImportOffsets};
 use control_api::client::{ClientError, ControlClient};
+use control_api::handover::NOTE_PREFIX;
 use control_api::ids::TopicId;
 use control_api::level::Level;
 use control_api::message::ControlError;
-use control_api::mirror::{MirrorChange, MirrorState, MirrorStatus, MirroredTopicStatus};
+use control_api::mirror::{
+    ImportedOffsets, MirrorChange, MirrorDefinition, MirrorState, MirrorStatus,
+    MirroredTopicStatus, NewMirroredTopic,
+};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const FIRST_REPORT_TIME_MAX: Duration = Duration::from_secs(90);
+const CUTS_TIME_MAX: Duration = Duration::from_secs(15);
 
 pub struct Mirrors<'a> {
     client: &'a ControlClient,
     form: Form,
+    level: Level,
 }
 
 impl<'a> Mirrors<'a> {
@@ -30,7 +36,66 @@ impl<'a> Mirrors<'a> {
             "mirrors need feature level {}, and the cluster is at {level}; see `millrace features`",
             Level::MIRRORS
         );
-        Ok(Mirrors { client, form })
+        Ok(Mirrors {
+            client,
+            form,
+            level,
+        })
+    }
+
+    /// Fails below the feature level that `alter` and `reverse` need.
+    pub fn require_handovers(&self) -> Result<()> {
+        ensure!(
+            self.level >= Level::HANDOVERS,
+            "this needs feature level {}, and the cluster is at {}; see `millrace features`",
+            Level::HANDOVERS,
+            self.level
+        );
+        Ok(())
+    }
+
+    /// The copies stay. A filter only decides which topics are added.
+    pub async fn alter(
+        &self,
+        name: &str,
+        edit: impl FnOnce(&mut MirrorDefinition) -> Result<()>,
+    ) -> Result<Answer> {
+        self.require_handovers()?;
+        let mut definition = self.find(name).await?.mirror.definition;
+        edit(&mut definition)?;
+        self.apply(name, MirrorChange::alter(definition), "altered")
+            .await
+    }
+
+    /// Takes one step of a topic's reversal.
+    #[doc(hidden)]
+    pub async fn reverse_topic(&self, name: &str, step: NewMirroredTopic) -> Result<()> {
+        let failure = format!("cannot reverse topic {}", step.topic.name);
+        let call = AddMirroredTopics {
+            name: name.to_owned(),
+            topics: vec![step],
+        };
+        let results = self
+            .client
+            .call(call, ASK_TIME_MAX)
+            .await
+            .context(failure.clone())?;
+        results
+            .into_iter()
+            .try_for_each(|it| it.with_context(|| failure.clone()))
+    }
+
+    #[doc(hidden)]
+    pub async fn import_offsets(&self, import: ImportedOffsets) -> Result<()> {
+        let failure = format!("cannot change the offsets of group {}", import.group);
+        let results = self
+            .client
+            .call(ImportOffsets(vec![import]), ASK_TIME_MAX)
+            .await;
+        let results = results.context(failure.clone())?;
+        results
+            .into_iter()
+            .try_for_each(|it| it.with_context(|| failure.clone()))
     }
 
     /// Waits for the first report. A mirror whose source cannot be reached is removed again.
@@ -101,7 +166,16 @@ impl<'a> Mirrors<'a> {
         let ids = Vec::from_iter(
             choose(&self.find(name).await?, topics)?
                 .iter()
+                .filter(|it| {
+                    !topics.is_empty()
+                        || self.level < Level::HANDOVERS
+                        || !it.record.is_deleted_at_source()
+                })
                 .map(|it| it.id),
+        );
+        ensure!(
+            !ids.is_empty(),
+            "the source has deleted every topic that is left; keep them with --force"
         );
         let named = (!topics.is_empty()).then(|| ids.clone());
         self.change(
@@ -127,17 +201,33 @@ impl<'a> Mirrors<'a> {
             < ids.len()
         {
             let mut reasons = problems(&last);
-            reasons.extend(last.report.into_iter().flat_map(|it| it.waiting));
+            reasons.extend(waiting(&last));
             if reasons.is_empty() {
                 reasons.push("it was cancelled, or the time was too short".to_owned());
             }
             bail!("the promotion did not finish: {}", reasons.join("; "));
+        }
+        let mut status = self.wait_for_cuts(name, &ids).await?;
+        // The notes about these topics end with their promotion.
+        if let Some(report) = &mut status.report {
+            report.waiting = notes(&last)
+                .iter()
+                .map(|it| format!("{NOTE_PREFIX}{it}"))
+                .collect();
         }
         let note = "the promoted topics are writable now\n".to_owned();
         Ok(Answer {
             healthy: true,
             ..self.answer(&status, note, Value::Null)
         })
+    }
+
+    /// A partition without a leader stores its cut when it has one again.
+    async fn wait_for_cuts(&self, name: &str, ids: &[TopicId]) -> Result<MirrorStatus> {
+        let has_cuts = |status: &MirrorStatus| {
+            among(status, ids).all(|it| it.record.awaited_cuts().next().is_none())
+        };
+        self.wait(name, CUTS_TIME_MAX, has_cuts).await
     }
 
     /// `confirm` gets what may be lost, to follow the word "This".
@@ -151,18 +241,16 @@ impl<'a> Mirrors<'a> {
         let chosen = choose(&before, topics)?;
         let risk = risk_of(&before, &chosen);
         confirm(&risk)?;
-        self.change(
-            name,
-            MirrorChange::ForcePromote(chosen.iter().map(|it| it.id).collect()),
-        )
-        .await?;
+        let ids = Vec::from_iter(chosen.iter().map(|it| it.id));
+        self.change(name, MirrorChange::ForcePromote(ids.clone()))
+            .await?;
         let note = format!(
             "promoted {} topics without verification. This {risk}\n",
             chosen.len()
         );
         Ok(Answer {
             healthy: true,
-            ..self.answer(&self.find(name).await?, note, json!(risk))
+            ..self.answer(&self.wait_for_cuts(name, &ids).await?, note, json!(risk))
         })
     }
 
@@ -205,7 +293,8 @@ impl<'a> Mirrors<'a> {
             .context("cannot fetch the mirrors")
     }
 
-    async fn find(&self, name: &str) -> Result<MirrorStatus> {
+    #[doc(hidden)]
+    pub async fn find(&self, name: &str) -> Result<MirrorStatus> {
         let found = self.all().await?.into_iter().find(|it| it.name == name);
         found.with_context(|| {
             format!("mirror {name} does not exist; `millrace mirror status` shows the mirrors")

@@ -5,6 +5,7 @@ use super::health::some;
 use super::table::Table;
 use control_api::calls::DescribeMirrors;
 use control_api::client::ControlClient;
+use control_api::handover::{Handover, NOTE_PREFIX};
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
@@ -32,7 +33,14 @@ pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findi
             .unwrap_or_default()
         {
             let named = |text: String| format!("mirror {}: {}", status.name, Printable(&text));
-            findings.problems.extend(stopped(&status).map(named));
+            // A deletion at the source is routine, and says nothing about this cluster.
+            let stopped = stopped(&status, |reason| reason != StopReason::Deleted);
+            findings.problems.extend(stopped.into_iter().map(named));
+            if status.mirror.is_paused && status.topics.iter().any(|it| !it.record.is_promoted()) {
+                findings
+                    .warnings
+                    .push(named("paused, so its copies fall behind".to_owned()));
+            }
             findings
                 .warnings
                 .extend(reported(&status).into_iter().map(named));
@@ -42,27 +50,52 @@ pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findi
 }
 
 pub(super) fn problems(status: &MirrorStatus) -> Vec<String> {
-    stopped(status).chain(reported(status)).collect()
+    [stopped(status, |_| true), reported(status)].concat()
 }
 
-fn stopped(status: &MirrorStatus) -> impl Iterator<Item = String> + use<> {
+/// What the operator should know, although it blocks nothing.
+pub(super) fn notes(status: &MirrorStatus) -> Vec<&str> {
+    let lines = status.report.iter().flat_map(|it| &it.waiting);
+    lines
+        .filter_map(|it| it.strip_prefix(NOTE_PREFIX))
+        .collect()
+}
+
+pub(super) fn waiting(status: &MirrorStatus) -> Vec<String> {
+    let lines = status.report.iter().flat_map(|it| &it.waiting);
+    lines
+        .filter(|it| !it.starts_with(NOTE_PREFIX))
+        .cloned()
+        .collect()
+}
+
+fn stopped(status: &MirrorStatus, is_shown: fn(StopReason) -> bool) -> Vec<String> {
     let mut by_reason: BTreeMap<StopReason, Vec<String>> = BTreeMap::new();
+    let mut lines = Vec::new();
     for topic in &status.topics {
-        for (number, reason) in &topic.record.stopped {
+        if topic.record.is_frozen() && !topic.record.is_promoted() {
+            let name = &topic.name;
+            lines.push(format!(
+                "the reversal of topic {name} is not finished; repeat `mirror reverse`"
+            ));
+            continue;
+        }
+        for (number, reason) in topic.record.stopped.iter().filter(|it| is_shown(*it.1)) {
             by_reason
                 .entry(*reason)
                 .or_default()
                 .push(format!("{}-{number}", topic.name));
         }
     }
-    by_reason.into_iter().map(|(reason, partitions)| {
+    lines.extend(by_reason.into_iter().map(|(reason, partitions)| {
         format!(
             "stopped ({}): {}: {}",
             reason.name(),
             some(&partitions),
             reason.explanation()
         )
-    })
+    }));
+    lines
 }
 
 fn reported(status: &MirrorStatus) -> Vec<String> {
@@ -82,7 +115,9 @@ fn reported(status: &MirrorStatus) -> Vec<String> {
 
 pub(super) fn lags(status: &MirrorStatus) -> BTreeMap<TopicId, u64> {
     let progress = status.report.iter().flat_map(|it| &it.progress);
-    progress.flat_map(|it| it.lags.iter().copied()).collect()
+    let is_topic = |id: &TopicId| status.topics.binary_search_by_key(id, |it| it.id).is_ok();
+    let lags = progress.flat_map(|it| it.lags.iter().copied());
+    lags.filter(|(id, _)| is_topic(id)).collect()
 }
 
 fn state_of(status: &MirrorStatus, topic: &MirroredTopicStatus) -> &'static str {
@@ -102,7 +137,22 @@ pub(super) fn describe(status: &MirrorStatus) -> (String, Value) {
     topics.sort_by_key(|it| &it.name);
     let mut table = Table::new(&["topic", "partitions", "state", "lag"]);
     let mut stopped = Vec::new();
+    let mut cuts = Vec::new();
     for topic in &topics {
+        cuts.extend(
+            Handover::of(&topic.record)
+                .cuts
+                .iter()
+                .map(|(number, cut)| {
+                    let source_epoch = (cut.source_epoch >= 0).then_some(cut.source_epoch);
+                    json!({
+                        "topic": topic.name,
+                        "partition": number,
+                        "offset": cut.end,
+                        "source_epoch": source_epoch,
+                    })
+                }),
+        );
         table.row([
             json!(topic.name),
             json!(topic.partitions),
@@ -113,17 +163,22 @@ pub(super) fn describe(status: &MirrorStatus) -> (String, Value) {
         stopped.extend(partitions.map(|(number, reason)| json!({ "topic": topic.name, "partition": number, "reason": reason.name() })));
     }
     let report = status.report.clone().unwrap_or_default();
-    let copies = topics.iter().filter(|it| !it.record.is_promoted());
+    let copies = topics
+        .iter()
+        .filter(|it| !it.record.is_promoted() && !it.record.is_deleted_at_source());
     let lag: Option<u64> = copies
         .map(|it| lags.get(&it.id))
         .try_fold(0_u64, |sum, lag| Some(sum.saturating_add(*lag?)));
     let lag = lag.filter(|_| report.progress.is_some());
+    let lag_seconds = report.progress.as_ref().and_then(|it| it.lag_seconds());
+    let lag_seconds = lag_seconds.map(|it| it.saturating_add(status.progress_age_ms / 1000));
+    let lag_bytes = report.progress.as_ref().and_then(|it| it.lag_bytes());
     let seconds_left = report.progress.and_then(|it| it.seconds_left);
     let is_draining = topics
         .iter()
         .any(|it| matches!(it.record.state, MirrorState::Draining(_)));
     let waiting = if is_draining {
-        report.waiting
+        waiting(status)
     } else {
         Vec::new()
     };
@@ -148,8 +203,17 @@ pub(super) fn describe(status: &MirrorStatus) -> (String, Value) {
             status.progress_age_ms / 1000
         ));
     }
+    if let Some(seconds) = lag_seconds.filter(|_| lag != Some(0)) {
+        text.push_str(&format!("\nbehind by at most {seconds} s"));
+        text.extend(lag_bytes.map(|bytes| format!(" and about {bytes} bytes")));
+    }
     text.push_str(&format!("\n\n{}", table.text()));
-    for (label, lines) in [("problem", &problems), ("waiting", &waiting)] {
+    let notes = Vec::from_iter(notes(status).into_iter().map(str::to_owned));
+    for (label, lines) in [
+        ("problem", &problems),
+        ("waiting", &waiting),
+        ("note", &notes),
+    ] {
         text.extend(
             lines
                 .iter()
@@ -165,7 +229,11 @@ pub(super) fn describe(status: &MirrorStatus) -> (String, Value) {
         "skip_expired": mirror.skips_expired,
         "lag": lag,
         "lag_age_ms": lag.map(|_| status.progress_age_ms),
+        "lag_seconds": lag_seconds,
+        "lag_bytes": lag_bytes,
         "seconds_left": seconds_left,
+        "cuts": cuts,
+        "notes": notes,
         "topics": table.json(),
         "stopped": stopped,
         "problems": problems,

@@ -62,6 +62,24 @@ impl<'a> ConfigEntry<'a> {
     }
 }
 
+/// `None` unless the topic is or was a copy.
+pub(super) fn handover_of<'a>(image: &MetadataImage, topic: &str) -> Option<ConfigEntry<'a>> {
+    let record = image.mirrors.topics.get(&image.topic(topic)?.id)?;
+    let key = &config_tables::topic_config::HANDOVER_KEY;
+    Some(ConfigEntry {
+        key,
+        synonyms: vec![ConfigSynonym {
+            name: key.name,
+            value: control_api::handover::Handover::of(record)
+                .to_string()
+                .into(),
+            source: ConfigSource::Topic,
+        }],
+        read_only: true,
+        otherwise: None,
+    })
+}
+
 /// Every key of a topic that has `overrides`, as `broker` applies them.
 pub(super) fn of_topic<'a>(
     image: &'a MetadataImage,

@@ -13,6 +13,7 @@ use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::task::pace::Pace;
 use config_tables::config_key::ConfigType;
+use control_api::handover;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use control_api::message::ConfigResource;
@@ -158,6 +159,9 @@ fn describe<'a>(
     if let Some(keys) = &resource.configuration_keys
         && !keys.is_empty()
     {
+        if kind == config_resources::TOPIC && keys.iter().any(|it| it == handover::CONFIG_KEY) {
+            entries.extend(config_entries::handover_of(image, name));
+        }
         // A request may name very many keys, so each is looked at once.
         let known: HashSet<&str> = entries.iter().map(ConfigEntry::name).collect();
         let wanted: HashSet<&str> = keys.iter().filter(|name| known.contains(name)).collect();

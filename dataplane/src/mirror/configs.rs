@@ -20,6 +20,8 @@ pub(super) const FOLLOWED: [&str; 11] = [
     "retention.ms",
 ];
 
+const TIMESTAMP_LIMIT: &str = "message.timestamp.difference.max.ms";
+
 #[derive(Debug, Default)]
 pub struct Translation {
     pub configs: BTreeMap<String, String>,
@@ -30,12 +32,16 @@ pub struct Translation {
 /// `broker_defaults` are the destination's. A followed config is left unset where those give the same value.
 pub fn translate(source: &[Config], broker_defaults: &BTreeMap<String, String>) -> Translation {
     let mut translation = Translation::default();
+    let limits = split_timestamp_limit(source);
     for Config {
         name,
         value,
         source,
-    } in source
+    } in source.iter().chain(&limits)
     {
+        if name == TIMESTAMP_LIMIT {
+            continue;
+        }
         let (is_own, value) = (*source == "topic", value.as_deref().unwrap_or_default());
         if !is_own
             && (!FOLLOWED.contains(&name.as_str())
@@ -67,6 +73,29 @@ pub fn translate(source: &[Config], broker_defaults: &BTreeMap<String, String>) 
         translation.configs.insert(name.clone(), value.to_owned());
     }
     translation
+}
+
+/// Before Kafka 3.6, one config limits timestamps in both directions. It has no limit by default.
+fn split_timestamp_limit(source: &[Config]) -> Vec<Config> {
+    const UNLIMITED: &str = "9223372036854775807";
+    let find = |name: &str| source.iter().find(|it| it.name == name);
+    let Some(limit) = find(TIMESTAMP_LIMIT) else {
+        return Vec::new();
+    };
+    let is_limited = limit.value.as_deref() != Some(UNLIMITED);
+    let is_unset = |name: &&str| {
+        find(name).is_none_or(|it| is_limited && it.value.as_deref() == Some(UNLIMITED))
+    };
+    let names = [
+        "message.timestamp.after.max.ms",
+        "message.timestamp.before.max.ms",
+    ];
+    let config = |name: &str| Config {
+        name: name.to_owned(),
+        value: limit.value.clone(),
+        source: limit.source,
+    };
+    names.into_iter().filter(is_unset).map(config).collect()
 }
 
 /// A source topic's `delete.retention.ms`, or `None` if the topic is compacted.

@@ -24,7 +24,7 @@ const POOLED_BYTES: usize = FETCH_BYTES_MAX + (1 << 20);
 const OWN_BYTES: usize = 32 << 10;
 /// For each of the lookup, the TCP connection and the TLS handshake.
 const CONNECT_MS_MAX: u64 = 5_000;
-/// For each of sending a request, the start of its response, and the rest.
+/// A transfer may take any time, as long as bytes move.
 const SILENCE_MS_MAX: u64 = 20_000;
 /// SCRAM takes five.
 const HANDSHAKE_REQUESTS_MAX: usize = 10;
@@ -150,7 +150,7 @@ impl<I: Io> Connection<I> {
     async fn send_and_receive(&mut self, request: Vec<u8>, bytes_max: usize) -> Result<&[u8]> {
         self.large = None;
         let sending = self.stream.send(&self.io, Gather::of(request));
-        within(&self.io, SILENCE_MS_MAX, sending).await?.0?;
+        self.while_moving(sending).await?.0?;
         let own = self.own.take().or_else(|| Buffer::allocate(OWN_BYTES));
         let own = self
             .receive(own.context(NO_MEMORY)?, FRAME_LENGTH_BYTES)
@@ -169,9 +169,27 @@ impl<I: Io> Connection<I> {
     async fn receive(&self, mut buffer: Buffer, bytes: usize) -> Result<Buffer> {
         ensure!(buffer.clear(), NO_MEMORY);
         let receiving = self.stream.receive_into(&self.io, buffer, bytes);
-        let (received, buffer) = within(&self.io, SILENCE_MS_MAX, receiving).await?;
+        let (received, buffer) = self.while_moving(receiving).await?;
         ensure!(received? == bytes, "the broker closed the connection");
         Ok(buffer)
+    }
+
+    async fn while_moving<T>(&self, transfer: impl Future<Output = T>) -> Result<T> {
+        let mut transfer = std::pin::pin!(transfer);
+        let mut moved_bytes = None;
+        let mut deadline = self.io.now().after_ms(SILENCE_MS_MAX);
+        while self.io.now() < deadline {
+            let next_check = self.io.now().after_ms(SILENCE_MS_MAX / 4);
+            if let Some(done) = select::until(&self.io, next_check, transfer.as_mut()).await {
+                return Ok(done);
+            }
+            let moved_now = self.io.moved_bytes(self.stream.socket());
+            if moved_bytes.is_some() && moved_bytes != moved_now {
+                deadline = self.io.now().after_ms(SILENCE_MS_MAX);
+            }
+            moved_bytes = moved_now;
+        }
+        bail!("no response within {} s", SILENCE_MS_MAX / 1000)
     }
 }
 

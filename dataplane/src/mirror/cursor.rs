@@ -156,16 +156,35 @@ impl<I: Io> Cursor<I> {
     pub(super) async fn epoch_before(&self, end: i64) -> Result<SourceEpoch, Setback> {
         let partition = self.source.shard.partitions.held_here(self.key);
         let partition = partition.map_err(|_| Setback::Transient)?;
-        if end <= partition.log_start().0 {
-            return Ok(self.stored_epoch(end).unwrap_or(SourceEpoch::Unknown));
+        let stored = self.stored_epoch(end);
+        if end <= partition.earliest_offset().0 {
+            return Ok(stored.unwrap_or(SourceEpoch::Unknown));
         }
-        let read = partition
-            .read(Offset(end - 1), 1, true, Bound::LogEnd)
-            .await;
-        let read = read.map_err(|_| Setback::Transient)?;
-        let bytes = read.slices.iter().flat_map(|it| it.iter().copied());
-        let header = Vec::from_iter(bytes.take(BATCH_HEADER_BYTES));
+        let last = Offset(end - 1);
+        let header = if last < partition.log_start() {
+            let reader = partition
+                .tiering()
+                .reader(&self.source.shard.partitions.remote);
+            let loaded = reader.ok_or(Setback::Transient)?.load(last, last).await;
+            match loaded.map_err(|_| Setback::Transient)? {
+                Some(bytes) => bytes,
+                None => return Ok(stored.unwrap_or(SourceEpoch::Unknown)),
+            }
+        } else {
+            let read = partition.read(last, 1, true, Bound::LogEnd).await;
+            let read = read.map_err(|_| Setback::Transient)?;
+            let bytes = read.slices.iter().flat_map(|it| it.iter().copied());
+            Vec::from_iter(bytes.take(BATCH_HEADER_BYTES))
+        };
         let header = BatchHeader::parse(header.first_chunk().ok_or(Setback::Transient)?);
+        let rewind = self.source.shard.with_image(|image| {
+            let topic = image.mirrors.topics.get(&self.key.topic)?;
+            topic.rewind(self.key.partition.unsigned_abs())
+        });
+        // A batch from before a reversal has a producer's sequence number in that field.
+        if rewind.is_some_and(|it| header.partition_leader_epoch < it.epoch.0) {
+            return Ok(stored.unwrap_or(SourceEpoch::Unknown));
+        }
         Ok(SourceEpoch::decode(header.base_sequence))
     }
 

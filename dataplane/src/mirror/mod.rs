@@ -11,7 +11,9 @@ mod copier;
 mod cursor;
 mod epoch;
 mod fetcher;
+mod handover;
 mod log_start;
+mod permissions;
 pub mod selection;
 mod session;
 mod source;
@@ -28,6 +30,8 @@ use std::rc::Rc;
 pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
     let memory = Rc::new(ResponseMemory::new(shard.budgets.mirrors));
     let imports = Rc::new(Cell::new(0));
+    let gauges = coordinator::LagGauges::register(&shard.metrics.families.registry, shard.id);
+    let gauges = Rc::new(gauges.expect("each shard should register its metrics once"));
     let mut sources: BTreeMap<String, Rc<Source<I>>> = BTreeMap::new();
     while !shard.stopping.get() {
         let seen = shard.metadata.changed.generation();
@@ -48,11 +52,17 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
                     memory.clone(),
                 ));
                 shard.io.spawn(copier::run(source.clone()));
-                shard
-                    .io
-                    .spawn(coordinator::run(source.clone(), imports.clone()));
+                shard.io.spawn(handover::report_cuts(source.clone()));
+                shard.io.spawn(coordinator::run(
+                    source.clone(),
+                    imports.clone(),
+                    gauges.clone(),
+                ));
                 source
             });
+        }
+        for key in shard.rewinds.take_wanted() {
+            shard.io.spawn(handover::rewind(shard.clone(), key));
         }
         shard.metadata.changed.changed_since(seen).await;
     }

@@ -31,6 +31,7 @@ pub mod question;
 pub mod ready;
 pub mod reconcile;
 pub mod report;
+pub(crate) mod rewinds;
 pub mod serve;
 pub(crate) mod services;
 pub(crate) mod slots;
@@ -179,6 +180,7 @@ pub struct Shard<I: Io> {
     /// Tiered partitions whose local retention should not wait for its turn, because more was uploaded.
     pub(crate) retention_due: RefCell<Vec<Weak<Partition<I>>>>,
     pub(crate) backup: BackupPort,
+    pub(crate) rewinds: rewinds::Rewinds,
 }
 
 impl<I: Io> Shard<I> {
@@ -277,6 +279,7 @@ impl<I: Io> Shard<I> {
             stored_index: parts.stored_index,
             retention_due: RefCell::default(),
             backup: BackupPort::default(),
+            rewinds: rewinds::Rewinds::default(),
             io: parts.io,
         })
     }

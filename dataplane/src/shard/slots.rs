@@ -5,7 +5,7 @@ use crate::log::remote::format::Directory;
 use crate::partition::routes::{PartitionKey, PartitionSlot, Place};
 use crate::partition::{Followers, Partition};
 use crate::shard::held::Held;
-use crate::shard::{Shard, health, new_epochs};
+use crate::shard::{Shard, health, new_epochs, rewinds};
 use config_tables::topic_config::TopicConfig;
 use control_api::ids::{RegisteredBroker, TopicId};
 use control_api::image::PartitionRecord;
@@ -65,6 +65,14 @@ pub(super) fn slot<I: Io>(
             };
             if !partition.leads() && shard.with_image(must_load) {
                 resign(partition, record);
+                return PartitionSlot::NotReady;
+            }
+            if shard
+                .with_image(|image| rewinds::pending_rewind(image, key, partition))
+                .is_some()
+            {
+                resign(partition, record);
+                shard.rewinds.request(key);
                 return PartitionSlot::NotReady;
             }
             if level >= Level::RECOVERY

@@ -20,6 +20,7 @@ use crate::log::{
 };
 use crate::metrics::transactions::TransactionMetrics;
 use crate::task::select;
+use config_tables::topic_config::Origin;
 use control_api::ids::LeaderEpoch;
 use control_api::transactions::calls::MarkerSafety;
 use control_api::transactions::{Marker, Producer, is_after};
@@ -201,6 +202,15 @@ pub async fn write_marker<I: Io>(
             .log
             .producer_table()
             .transaction_of(marker.producer.id);
+        // In a reversed topic, the marker would take an offset of the source.
+        let is_copy = || {
+            partitions
+                .topic_with_id(key.topic)
+                .is_some_and(|it| it.config.origin == Origin::Mirror)
+        };
+        if state.as_ref().is_none_or(|it| it.first_offset.is_none()) && is_copy() {
+            return Ok(partition.log_end());
+        }
         if let Some((number, offset)) = state.as_ref().and_then(last_marker)
             && !is_after(marker.number, number)
         {

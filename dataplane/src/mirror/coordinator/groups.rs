@@ -8,6 +8,8 @@ use crate::mirror::source::Source;
 use anyhow::{Context, Result};
 use control_api::calls::{ExportOffsets, ImportOffsets};
 use control_api::groups::PartitionOffset;
+use control_api::handover::SHARE_START_EPOCH;
+use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::mirror::ImportedOffsets;
 use control_api::share::PartitionId;
@@ -39,6 +41,8 @@ pub(super) struct GroupCopier {
     imports: Rc<Cell<u64>>,
     /// The groups that have offsets in the mirror's topics, each with a hash of what was last imported.
     known: BTreeMap<String, Option<u64>>,
+    /// The same for share groups.
+    known_shares: BTreeMap<String, Option<u64>>,
 }
 
 #[derive(Default)]
@@ -54,6 +58,7 @@ impl GroupCopier {
             coordinator_epoch,
             imports,
             known: BTreeMap::new(),
+            known_shares: BTreeMap::new(),
         }
     }
 
@@ -82,9 +87,28 @@ impl GroupCopier {
             .list_groups()
             .await
             .context("cannot list the source's groups")?;
+        listed.retain(|name, _| selection.has_group(name));
+        let mut share_groups =
+            BTreeMap::from_iter(self.known_shares.keys().map(|it| (it.clone(), false)));
         listed.retain(|name, group| {
-            selection.has_group(name) && !group.kind.eq_ignore_ascii_case(SHARE)
+            let is_share_group = group.kind.eq_ignore_ascii_case(SHARE);
+            share_groups.extend(is_share_group.then(|| (name.clone(), has_members(&group.state))));
+            !is_share_group
         });
+        for (group, is_active) in share_groups {
+            let copying = self.copy_share_group(
+                source,
+                client,
+                &group,
+                &topics,
+                is_final,
+                &mut outcome.problems,
+            );
+            let uses_topics = copying.await?;
+            outcome
+                .active
+                .extend((uses_topics && is_active).then_some(group));
+        }
         // A listing misses the groups whose coordinator is changing.
         let names = BTreeSet::from_iter(
             listed
@@ -115,9 +139,7 @@ impl GroupCopier {
                             .map(|it| it.1),
                     );
                     let offsets = translate(commits, &topics, source.shard.io.wall_clock_ms());
-                    let is_active = listed
-                        .get(&group)
-                        .is_some_and(|it| !["Empty", "Dead"].contains(&it.state.as_str()));
+                    let is_active = listed.get(&group).is_some_and(|it| has_members(&it.state));
                     outcome
                         .active
                         .extend((is_active && !offsets.is_empty()).then(|| group.clone()));
@@ -138,6 +160,57 @@ impl GroupCopier {
         }
         outcome.problems.dedup();
         Ok(outcome)
+    }
+
+    /// Copies the start offsets. Returns whether the group has any in these topics.
+    async fn copy_share_group<I: Io>(
+        &mut self,
+        source: &Source<I>,
+        client: &mut Client,
+        group: &str,
+        topics: &BTreeMap<&str, &Topic>,
+        is_final: bool,
+        problems: &mut Vec<String>,
+    ) -> Result<bool> {
+        let starts = match client.share_offsets(group).await {
+            Ok(starts) => starts,
+            Err(error) if code_of(&error) == Some(ErrorCode::GroupIdNotFound) => BTreeMap::new(),
+            Err(error) if code_of(&error).is_some() => {
+                problems.push(format!("{error:#}"));
+                return Ok(false);
+            }
+            Err(error) => return Err(error),
+        };
+        if starts.is_empty() {
+            self.known_shares.remove(group);
+        }
+        let starts = starts.into_iter().filter(|(_, it)| it.start >= 0);
+        let commits = starts
+            .map(|(key, it)| (key, (it.start, String::new())))
+            .collect();
+        let mut offsets = translate(commits, topics, source.shard.io.wall_clock_ms());
+        offsets
+            .iter_mut()
+            .for_each(|it| it.leader_epoch = SHARE_START_EPOCH);
+        if offsets.is_empty() {
+            return Ok(false);
+        }
+        if source.shard.with_image(|it| it.feature_level) < Level::HANDOVERS {
+            let level = Level::HANDOVERS;
+            problems.extend(is_final.then(|| {
+                format!(
+                    "share group {group} is copied only from feature level {level} on; raise it"
+                )
+            }));
+            return Ok(true);
+        }
+        let hash = Some(hash_of(&offsets));
+        if self.known_shares.insert(group.to_owned(), hash) != Some(hash) || is_final {
+            let mut imports = Vec::new();
+            self.split(group, &offsets, &[], &mut imports);
+            self.import(source, imports, problems).await;
+        }
+        Ok(true)
     }
 
     fn split(
@@ -186,13 +259,20 @@ impl GroupCopier {
             for (group, result) in groups.into_iter().zip(results) {
                 problems.push(match result {
                     Ok(()) => continue,
-                    Err(ControlError::FencedCommit) => format!("group {group} has been used here, so its offsets are not copied; delete it here"),
+                    Err(ControlError::FencedCommit) => format!("group {group} has been used here on topics that are not promoted, so those offsets are not copied; stop that, and delete them here"),
                     Err(error) => format!("cannot store the offsets of group {group}: {error}"),
                 });
-                self.known.insert(group, None);
+                match self.known_shares.get_mut(&group) {
+                    Some(hash) => *hash = None,
+                    None => _ = self.known.insert(group, None),
+                }
             }
         }
     }
+}
+
+fn has_members(state: &str) -> bool {
+    !["Empty", "Dead"].contains(&state)
 }
 
 /// Asks the coordinator at `address` for all groups together, and then looks up each group that it did not serve.

@@ -2,6 +2,7 @@
 //! mirror's name. It keeps nothing that its successor needs.
 
 mod groups;
+mod lag;
 mod progress;
 mod promotion;
 mod round;
@@ -9,9 +10,13 @@ mod security;
 mod topics;
 
 use self::groups::GroupCopier;
+pub(super) use self::lag::LagGauges;
+use self::lag::{Lag, LagMeter};
 use self::progress::Tracker;
 use self::promotion::Promoter;
 use self::round::Round;
+use self::security::Findings;
+use super::permissions::Ownership;
 use super::selection::Selection;
 use super::source::Source;
 use crate::coordination::ownership::{check_coordinator, home_of};
@@ -19,6 +24,7 @@ use crate::io::{Instant, Io};
 use crate::shard::internal_client;
 use anyhow::{Context, Result};
 use control_api::calls::ReportMirror;
+use control_api::handover::NOTE_PREFIX;
 use control_api::mirror::{MirrorChange, MirrorReport, MirrorState, StopReason};
 use kafka_client::Client;
 use prometheus::IntGauge;
@@ -42,7 +48,9 @@ struct Coordinator<I: Io> {
     promoter: Promoter,
     settings_due: Instant,
     /// From the last time that the settings were copied.
-    settings_problems: Vec<String>,
+    settings: Findings,
+    lag_meter: LagMeter,
+    lag_bytes: Option<u64>,
     logged: Vec<String>,
     lag: Share,
     late_offsets: Share,
@@ -67,7 +75,11 @@ impl Drop for Share {
 }
 
 /// `imports` counts this shard's imports of offsets.
-pub(super) async fn run<I: Io>(source: Rc<Source<I>>, imports: Rc<Cell<u64>>) {
+pub(super) async fn run<I: Io>(
+    source: Rc<Source<I>>,
+    imports: Rc<Cell<u64>>,
+    gauges: Rc<LagGauges>,
+) {
     let shard = &source.shard;
     if home_of(&source.name, shard.peers.count()) != shard.id {
         return;
@@ -78,6 +90,7 @@ pub(super) async fn run<I: Io>(source: Rc<Source<I>>, imports: Rc<Cell<u64>>) {
         let epoch = check_coordinator(&shard.image(), shard.broker, &source.name).ok();
         let Some(epoch) = epoch.filter(|_| shard.metadata.is_registered()) else {
             current = None;
+            gauges.set(&source.name, None);
             shard.metadata.changed.changed_since(seen).await;
             continue;
         };
@@ -93,6 +106,7 @@ pub(super) async fn run<I: Io>(source: Rc<Source<I>>, imports: Rc<Cell<u64>>) {
         if let Err(error) = Box::pin(coordinator.run_round(&mut report)).await {
             report.problems.insert(0, format!("{error:#}"));
         }
+        gauges.set(&source.name, Some(coordinator.measured_lag()));
         coordinator.publish(report).await;
         source.sleep(DRAINING_INTERVAL_MS).await;
         let deadline = shard.io.now().after_ms(INTERVAL_MS - DRAINING_INTERVAL_MS);
@@ -101,6 +115,7 @@ pub(super) async fn run<I: Io>(source: Rc<Source<I>>, imports: Rc<Cell<u64>>) {
             .wait_until(deadline, || source.has_ended() || is_draining(&source))
             .await;
     }
+    gauges.set(&source.name, None);
 }
 
 fn is_draining<I: Io>(source: &Source<I>) -> bool {
@@ -123,7 +138,9 @@ impl<I: Io> Coordinator<I> {
             tracker: Tracker::default(),
             promoter: Promoter::default(),
             settings_due: Instant(0),
-            settings_problems: Vec::new(),
+            settings: Findings::default(),
+            lag_meter: LagMeter::new(source.shard.io.wall_clock_ms()),
+            lag_bytes: None,
             logged: Vec::new(),
             lag: share(&metrics.lag),
             late_offsets: share(&metrics.late_offsets),
@@ -163,19 +180,26 @@ impl<I: Io> Coordinator<I> {
         }
         let lacks_topics = !report.problems.is_empty();
         if !is_paused {
-            self.copy_settings(&mut client, &metadata).await;
+            self.copy_settings(&mut client, &metadata, &selection).await;
             report
                 .problems
-                .extend(self.settings_problems.iter().cloned());
+                .extend(self.settings.problems.iter().cloned());
         }
         let round = Round::measure(&source, &mut client, &metadata)
             .await
             .context("cannot measure the lag")?;
-        report.progress = Some(
-            self.tracker
-                .update(&source, &round, &mut report.problems)
-                .await,
-        );
+        let mut progress = self
+            .tracker
+            .update(&source, &round, &mut report.problems)
+            .await;
+        let io = &source.shard.io;
+        self.lag_meter.note_round(&round);
+        self.lag_bytes = self
+            .lag_meter
+            .bytes(&mut client, &metadata, &round, io.now())
+            .await;
+        progress.add_totals(self.lag_meter.seconds(io.wall_clock_ms()), self.lag_bytes);
+        report.progress = Some(progress);
         self.lag.set(round.lag(false));
         self.late_offsets.set(round.lag(true));
         if !is_paused {
@@ -184,11 +208,13 @@ impl<I: Io> Coordinator<I> {
                 .find_drained(&round, lacks_topics, &mut report.waiting)
             {
                 // Clients would meet other permissions or limits than at the source.
-                if !self.settings_problems.is_empty() {
+                let is_blocked =
+                    |it: &&round::Topic| self.settings.blocked_topics.contains(&it.name);
+                if self.settings.blocks_all || topics.topics.iter().any(is_blocked) {
                     report
                         .waiting
                         .push("configs, ACLs or quotas could not be copied".to_owned());
-                    break;
+                    continue;
                 }
                 promotion::promote(
                     &source,
@@ -215,27 +241,42 @@ impl<I: Io> Coordinator<I> {
         &mut self,
         client: &mut Client,
         metadata: &kafka_client::metadata::Metadata,
+        selection: &Selection,
     ) {
-        let (source, problems) = (&*self.source, &mut self.settings_problems);
+        let source = &*self.source;
         let now = source.shard.io.now();
-        if now < self.settings_due && problems.is_empty() && !is_draining(source) {
+        if now < self.settings_due && self.settings.problems.is_empty() && !is_draining(source) {
             return;
         }
         self.settings_due = now.after_ms(SETTINGS_INTERVAL_MS);
-        problems.clear();
-        let configs = topics::follow_configs(source, client, metadata, problems).await;
-        let acls = security::copy_acls(source, client)
-            .await
-            .context("cannot copy the ACLs");
-        let quotas = security::copy_quotas(source, client)
-            .await
-            .context("cannot copy the quotas");
-        problems.extend(
-            [configs, acls, quotas]
-                .into_iter()
-                .filter_map(Result::err)
-                .map(|error| format!("{error:#}")),
-        );
+        let mut findings = Findings::default();
+        let configs =
+            topics::follow_configs(source, client, metadata, &mut findings.problems).await;
+        let configs = configs.map(|failed| findings.blocked_topics = failed);
+        let image = source.shard.image();
+        let ownership = Ownership::new(&image, &source.name, selection);
+        let acls = security::copy_acls(source, client, &image, &ownership, &mut findings).await;
+        let acls = acls.context("cannot copy the ACLs");
+        let quotas = security::copy_quotas(source, client, &image, &ownership, &mut findings).await;
+        let quotas = quotas.context("cannot copy the quotas");
+        for error in [configs, acls, quotas].into_iter().filter_map(Result::err) {
+            findings.problems.push(format!("{error:#}"));
+            findings.blocks_all = true;
+        }
+        shorten(&mut findings.notes);
+        self.settings = findings;
+    }
+
+    fn measured_lag(&mut self) -> Lag {
+        let shard = &self.source.shard;
+        let image = shard.image();
+        let topics = image.mirrors.topics_of(&self.source.name);
+        let copies = topics.filter(|(_, it)| !it.is_promoted() && !it.is_deleted_at_source());
+        self.lag_meter.retain(&copies.map(|(id, _)| id).collect());
+        Lag {
+            seconds: self.lag_meter.seconds(shard.io.wall_clock_ms()),
+            bytes: self.lag_bytes.unwrap_or(0),
+        }
     }
 
     async fn publish(&mut self, mut report: MirrorReport) {
@@ -251,6 +292,12 @@ impl<I: Io> Coordinator<I> {
         }
         shorten(&mut report.problems);
         shorten(&mut report.waiting);
+        report.waiting.extend(
+            self.settings
+                .notes
+                .iter()
+                .map(|it| format!("{NOTE_PREFIX}{it}")),
+        );
         for problem in report
             .problems
             .iter()

@@ -127,7 +127,7 @@ impl Tracker {
             let reached = [Some(&latest), pending.as_ref()]
                 .into_iter()
                 .flatten()
-                .find(|it| has_reached(topic, &it.1));
+                .find(|it| topic.has_reached(&it.1));
             let reached_ms = reached.map(|it| it.0);
             let due_ms = topic
                 .record
@@ -145,14 +145,6 @@ impl Tracker {
         }
         notes
     }
-}
-
-fn has_reached(topic: &Topic, ends: &[Option<i64>]) -> bool {
-    ends.len() <= topic.local_ends.len()
-        && ends
-            .iter()
-            .zip(&topic.local_ends)
-            .all(|(end, local)| end.is_some() && local >= end)
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ pub(super) struct Promoter {
 /// Topics that are promoted together.
 pub(super) struct Drained<'a> {
     drain: Drain,
-    topics: Vec<&'a Topic>,
+    pub(super) topics: Vec<&'a Topic>,
 }
 
 impl Promoter {

@@ -4,6 +4,7 @@ use crate::io::Io;
 use crate::mirror::source::Source;
 use crate::shard::internal_client;
 use anyhow::Result;
+use control_api::handover::{CONFIG_KEY, Handover};
 use control_api::ids::TopicId;
 use control_api::mirror::{MirrorState, MirroredTopic};
 use kafka_client::Client;
@@ -46,6 +47,12 @@ impl Topic {
             .try_fold(0_i64, |sum, end| Some(sum.saturating_add((*end)?)))
     }
 
+    pub(super) fn has_reached(&self, ends: &[Option<i64>]) -> bool {
+        let mut pairs = ends.iter().zip(&self.local_ends);
+        ends.len() <= self.local_ends.len()
+            && pairs.all(|(end, local)| end.is_some() && local >= end)
+    }
+
     /// After the promotion, the offsets that were written to the source since.
     pub(super) fn lag(&self) -> Option<u64> {
         if let MirrorState::Promoted { end_sum } = self.record.state {
@@ -74,6 +81,22 @@ pub(super) fn source_has(metadata: &Metadata, name: &str, record: &MirroredTopic
         .is_some_and(|id| TopicId(id.0) == record.source_id)
 }
 
+/// A source that copies a promoted topic back grows, but has no late writes.
+async fn remove_reversed(client: &mut Client, topics: &mut Vec<Topic>) -> Result<()> {
+    let grown = topics
+        .iter()
+        .filter(|it| it.record.is_promoted() && it.lag() > Some(0));
+    let names = Vec::from_iter(grown.map(|it| it.name.as_str()));
+    let handovers = client.topic_config_values(&names, CONFIG_KEY).await?;
+    topics.retain(|topic| {
+        let handover = handovers
+            .get(&topic.name)
+            .and_then(|it| it.parse::<Handover>().ok());
+        handover.is_none_or(|it| it.source_id != topic.id)
+    });
+    Ok(())
+}
+
 impl Round {
     pub(super) async fn measure<I: Io>(
         source: &Source<I>,
@@ -90,6 +113,9 @@ impl Round {
             else {
                 continue;
             };
+            if record.is_frozen() {
+                continue;
+            }
             let (name, record) = (topic.name.clone(), record.clone());
             let Some(partitions) = metadata
                 .topics
@@ -126,6 +152,7 @@ impl Round {
             topic.source_ends = topic.pick(&ends);
             topic.local_ends.fill_with(|| local_ends.next()?.ok());
         }
+        remove_reversed(client, &mut topics).await?;
         Ok(Round {
             started_ms,
             topics,

@@ -1,9 +1,12 @@
-//! Copies the source's ACLs and quotas, until the first topic is promoted. From then on this cluster's own are in force.
+//! Copies the source's ACLs and quotas, as far as [`Ownership`] allows, and notes the differences.
 
 use crate::io::Io;
+use crate::mirror::permissions::Ownership;
 use crate::mirror::source::Source;
-use anyhow::{Context, Result};
+use anyhow::Result;
 use control_api::calls::{AlterQuotas, CreateAcls, DeleteAcls};
+use control_api::image::MetadataImage;
+use control_api::message::ControlError;
 use control_api::mirror::MirrorChange;
 use control_api::security::acl::{Acl, AclFilter, PatternFilter};
 use kafka_client::Client;
@@ -15,73 +18,136 @@ use wire::ErrorCode;
 
 const CHANGES_PER_CALL_MAX: usize = 500;
 
-fn is_before_promotion<I: Io>(source: &Source<I>) -> bool {
-    source.with_record(|it| it.promoted.is_empty()) == Some(true)
+/// What the last copy of configs, ACLs and quotas has left to report.
+#[derive(Default)]
+pub(super) struct Findings {
+    pub(super) problems: Vec<String>,
+    /// They block nothing.
+    pub(super) notes: Vec<String>,
+    /// Clients of these topics would meet other configs or permissions than at the source.
+    pub(super) blocked_topics: BTreeSet<String>,
+    pub(super) blocks_all: bool,
 }
 
-/// An ACL is noted as the mirror's before it is created, and forgotten after it is deleted, so a failover leaves none behind.
-pub(super) async fn copy_acls<I: Io>(source: &Source<I>, client: &mut Client) -> Result<()> {
-    if !source.definition.copies_acls || !is_before_promotion(source) {
+pub(super) async fn copy_acls<I: Io>(
+    source: &Source<I>,
+    client: &mut Client,
+    image: &MetadataImage,
+    ownership: &Ownership<'_>,
+    findings: &mut Findings,
+) -> Result<()> {
+    let mirror = image.mirrors.by_name.get(&source.name);
+    let Some(mirror) = mirror.filter(|_| source.definition.copies_acls && !ownership.is_finished())
+    else {
         return Ok(());
-    }
-    let wanted = match client.acls().await {
-        Err(error) if code_of(&error) == Some(ErrorCode::SecurityDisabled) => BTreeSet::new(),
-        acls => acls?,
     };
-    let (image, peers) = (source.shard.image(), &source.shard.peers);
-    let missing = Vec::from_iter(
-        wanted
-            .iter()
-            .filter(|it| !image.security.has_acl(it))
-            .cloned(),
-    );
-    for acls in missing.chunks(CHANGES_PER_CALL_MAX) {
-        source
-            .change(MirrorChange::NoteAcls {
-                added: acls.iter().map(hash_of).collect(),
-                removed: Vec::new(),
-            })
-            .await?;
-        for (acl, result) in acls
-            .iter()
-            .zip(peers.call_controller_batch(CreateAcls(acls.to_vec())).await)
-        {
-            result.with_context(|| acl.to_string())?;
+    let at_source = match client.acls().await {
+        Err(error) if code_of(&error) == Some(ErrorCode::SecurityDisabled) => None,
+        acls => Some(acls?),
+    };
+    let has_authorizer = at_source.is_some();
+    let at_source = at_source.unwrap_or_default();
+    if !at_source.is_empty() && source.shard.security.authorizer.is_none() {
+        let note = "this cluster has no authorizer, so the source's ACLs have no effect here";
+        findings.notes.push(note.to_owned());
+    }
+    let mut wanted = BTreeSet::new();
+    for acl in &at_source {
+        if ownership.owns(&acl.pattern) || image.security.has_acl(acl) {
+            wanted.insert(acl.clone());
+        } else if ownership.concerns_copies(&acl.pattern) {
+            let for_copies = ownership.split(acl);
+            if for_copies.is_empty() {
+                findings.notes.push(format!(
+                    "an ACL of the source is not copied, because this cluster is in service: {acl}"
+                ));
+            }
+            wanted.extend(for_copies);
         }
     }
-    let Some(mirror) = image.mirrors.by_name.get(&source.name) else {
-        return Ok(());
-    };
-    let local = image.security.all_acls().map(|(pattern, entry)| Acl {
-        pattern: pattern.clone(),
-        entry: entry.clone(),
-    });
-    let stale = Vec::from_iter(
-        local.filter(|it| !wanted.contains(it) && mirror.copied_acls.contains(&hash_of(it))),
-    );
-    for acls in stale.chunks(CHANGES_PER_CALL_MAX) {
-        for result in peers
-            .call_controller_batch(DeleteAcls(acls.iter().map(filter_of).collect()))
-            .await
-        {
+    let mut stale = Vec::new();
+    for (pattern, entry) in image.security.all_acls() {
+        let acl = Acl {
+            pattern: pattern.clone(),
+            entry: entry.clone(),
+        };
+        let is_copied = mirror.copied_acls.contains(&hash_of(&acl));
+        let is_handed_over = has_authorizer && ownership.is_of_reversed_topic(pattern);
+        if wanted.contains(&acl) || !(is_copied || is_handed_over) {
+            continue;
+        }
+        if ownership.owns(pattern) {
+            stale.push(acl);
+        } else if ownership.concerns_copies(pattern) {
+            findings.notes.push(format!(
+                "an ACL that the source has deleted stays, because it is in use here: {acl}"
+            ));
+        }
+    }
+    let missing = Vec::from_iter(wanted.into_iter().filter(|it| !image.security.has_acl(it)));
+    create_acls(source, &missing, ownership, findings).await?;
+    delete_acls(source, &stale).await
+}
+
+/// An ACL is noted as the mirror's before it is created, so a failover leaves none behind.
+async fn create_acls<I: Io>(
+    source: &Source<I>,
+    acls: &[Acl],
+    ownership: &Ownership<'_>,
+    findings: &mut Findings,
+) -> Result<()> {
+    for acls in acls.chunks(CHANGES_PER_CALL_MAX) {
+        let note = MirrorChange::NoteAcls {
+            added: acls.iter().map(hash_of).collect(),
+            removed: Vec::new(),
+        };
+        source.change(note).await?;
+        let results = source
+            .shard
+            .peers
+            .call_controller_batch(CreateAcls(acls.to_vec()))
+            .await;
+        for (acl, result) in acls.iter().zip(results) {
+            let Err(error) = result else { continue };
+            findings
+                .problems
+                .push(format!("cannot copy an ACL: {acl}: {error}"));
+            findings
+                .blocked_topics
+                .extend(ownership.split(acl).into_iter().map(|it| it.pattern.name));
+            findings.blocks_all |= !matches!(error, ControlError::InvalidRequest(_));
+        }
+    }
+    Ok(())
+}
+
+async fn delete_acls<I: Io>(source: &Source<I>, acls: &[Acl]) -> Result<()> {
+    for acls in acls.chunks(CHANGES_PER_CALL_MAX) {
+        let call = DeleteAcls(acls.iter().map(filter_of).collect());
+        for result in source.shard.peers.call_controller_batch(call).await {
             result?;
         }
-        source
-            .change(MirrorChange::NoteAcls {
-                added: Vec::new(),
-                removed: acls.iter().map(hash_of).collect(),
-            })
-            .await?;
+        let note = MirrorChange::NoteAcls {
+            added: Vec::new(),
+            removed: acls.iter().map(hash_of).collect(),
+        };
+        source.change(note).await?;
     }
     Ok(())
 }
 
 /// Sets the source's quotas, and removes none.
-pub(super) async fn copy_quotas<I: Io>(source: &Source<I>, client: &mut Client) -> Result<()> {
-    if !source.definition.copies_quotas || !is_before_promotion(source) {
+pub(super) async fn copy_quotas<I: Io>(
+    source: &Source<I>,
+    client: &mut Client,
+    image: &MetadataImage,
+    ownership: &Ownership<'_>,
+    findings: &mut Findings,
+) -> Result<()> {
+    if !source.definition.copies_quotas || ownership.is_finished() {
         return Ok(());
     }
-    let (mut changes, image) = (client.quotas().await?, source.shard.image());
+    let mut changes = client.quotas().await?;
     changes.retain(|change| {
         let local = image.security.quotas.get(&change.entity);
         change
@@ -89,16 +155,22 @@ pub(super) async fn copy_quotas<I: Io>(source: &Source<I>, client: &mut Client) 
             .iter()
             .any(|(key, value)| local.and_then(|it| it.get(key)) != value.as_ref())
     });
+    if ownership.is_in_service {
+        let entities = changes.iter().map(|it| &it.entity);
+        findings
+            .notes
+            .extend(entities.map(|it| format!("the quotas of {it} differ from the source's")));
+        return Ok(());
+    }
     for changes in changes.chunks(CHANGES_PER_CALL_MAX) {
         let call = AlterQuotas {
             changes: changes.to_vec(),
             validate_only: false,
         };
-        for (change, result) in changes
-            .iter()
-            .zip(source.shard.peers.call_controller_batch(call).await)
-        {
-            result.with_context(|| change.entity.to_string())?;
+        let results = source.shard.peers.call_controller_batch(call).await;
+        for (change, result) in changes.iter().zip(results) {
+            let problem = |error| format!("cannot copy the quotas of {}: {error}", change.entity);
+            findings.problems.extend(result.err().map(problem));
         }
     }
     Ok(())

@@ -16,7 +16,7 @@ use control_api::mirror::{MirrorChange, NewMirroredTopic};
 use kafka_client::Client;
 use kafka_client::metadata::Metadata;
 use kafka_client::offsets::EARLIEST;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const TOPICS_PER_CALL_MAX: usize = 100;
 /// A new topic names the log start of each partition.
@@ -173,12 +173,13 @@ async fn create<I: Io>(
     Ok(has_grown)
 }
 
+/// Returns the topics whose configs may differ from the source's.
 pub(super) async fn follow_configs<I: Io>(
     source: &Source<I>,
     client: &mut Client,
     metadata: &Metadata,
     problems: &mut Vec<String>,
-) -> Result<()> {
+) -> Result<BTreeSet<String>> {
     let image = source.shard.image();
     let copies = image
         .mirrors
@@ -187,12 +188,15 @@ pub(super) async fn follow_configs<I: Io>(
     let names = copies.filter_map(|(id, record)| {
         Some(image.topics.get(&id)?.name.as_str()).filter(|name| source_has(metadata, name, record))
     });
-    for names in Vec::from_iter(names).chunks(TOPICS_PER_CALL_MAX) {
+    let names = Vec::from_iter(names);
+    let mut failed = BTreeSet::from_iter(names.iter().map(|it| (*it).to_owned()));
+    for names in names.chunks(TOPICS_PER_CALL_MAX) {
         let (mut changes, mut changed) = (Vec::new(), Vec::new());
         for (name, wanted) in read_configs(source, client, names, problems).await? {
             let Some(local) = image.topic(name) else {
                 continue;
             };
+            failed.remove(name);
             let differing = FOLLOWED
                 .into_iter()
                 .filter(|key| local.configs.get(*key) != wanted.configs.get(*key));
@@ -218,14 +222,15 @@ pub(super) async fn follow_configs<I: Io>(
             })
             .await;
         for (name, result) in changed.into_iter().zip(results) {
-            problems.extend(
-                result
-                    .err()
-                    .map(|error| format!("cannot change the configs of topic {name}: {error}")),
-            );
+            if let Err(error) = result {
+                problems.push(format!(
+                    "cannot change the configs of topic {name}: {error}"
+                ));
+                failed.insert(name.to_owned());
+            }
         }
     }
-    Ok(())
+    Ok(failed)
 }
 
 async fn read_configs<'a, I: Io>(

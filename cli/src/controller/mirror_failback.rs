@@ -1,0 +1,233 @@
+//! The steps of `millrace mirror reverse` and `millrace mirror rollback`, which use both clusters.
+
+use super::mirror_check::connect_source;
+use super::mirror_reverse::{self, Pair};
+use super::mirror_rollback;
+use crate::target::Brokers;
+use anyhow::{Context, Result, ensure};
+use control_api::handover::{CLEARING_SEQUENCE, Reversal};
+use control_api::message::NewTopic;
+use control_api::mirror::{ImportedOffsets, MirrorChange, MirrorDefinition, NewMirroredTopic};
+use controlplane::operator::mirror::Mirrors;
+use controlplane::operator::{Answer, Form, Table};
+use dataplane::mirror::selection::Selection;
+use kafka_client::{Client, block_on};
+use serde_json::json;
+use std::path::Path;
+
+/// Keeps a call well below the size of a command.
+const PARTITIONS_PER_CALL_MAX: usize = 1_000;
+/// So many times in a row the log may end elsewhere than when its records were saved.
+const SAVES_MAX: usize = 3;
+
+/// The cluster that the command is run against, and the other one.
+pub(super) struct Clusters<'a> {
+    pub(super) brokers: &'a Brokers,
+    /// If the controllers were asked: the id that the brokers must have.
+    pub(super) cluster_id: Option<&'a str>,
+    pub(super) source: &'a MirrorDefinition,
+}
+
+pub(super) struct ReverseOptions<'a> {
+    pub(super) mirror: &'a str,
+    pub(super) creation: MirrorChange,
+    pub(super) save_to: Option<&'a Path>,
+    pub(super) form: Form,
+}
+
+impl Clusters<'_> {
+    /// `work` gets a client of this cluster, and one of the source.
+    fn connect<T>(
+        &self,
+        work: impl AsyncFnOnce(&mut Client, &mut Client) -> Result<T>,
+    ) -> Result<T> {
+        block_on(async {
+            let mut here = self
+                .brokers
+                .connect()
+                .await
+                .context("cannot reach the brokers of --bootstrap")?;
+            let mut source = connect_source(self.source)
+                .await
+                .context("cannot reach --source")?;
+            let own_id = here.metadata(Some(&[])).await?.cluster_id;
+            ensure!(
+                self.cluster_id
+                    .is_none_or(|it| own_id.as_deref() == Some(it)),
+                "--bootstrap and --controllers name different clusters"
+            );
+            let source_id = source.metadata(Some(&[])).await?.cluster_id;
+            ensure!(
+                source_id != own_id,
+                "--source and --bootstrap name the same cluster"
+            );
+            work(&mut here, &mut source).await
+        })
+    }
+}
+
+/// Every step can be repeated. `confirm` gets the risk, to follow the word "This".
+pub(super) async fn reverse(
+    mirrors: &Mirrors<'_>,
+    clusters: &Clusters<'_>,
+    options: ReverseOptions<'_>,
+    confirm: impl FnOnce(&str) -> Result<()>,
+) -> Result<Answer> {
+    mirrors.require_handovers()?;
+    let name = options.mirror;
+    let selection = Selection::new(&clusters.source.filter)?;
+    let pairs = clusters
+        .connect(async |here, source| mirror_reverse::find_pairs(source, here, &selection).await)?;
+    ensure!(
+        !pairs.is_empty(),
+        "the source has no selected topic that was promoted from this cluster"
+    );
+    confirm(&format!(
+        "makes {} topics read-only here, and replaces their group offsets and their records after the cut with the source's",
+        pairs.len()
+    ))?;
+    mirrors.create(name, options.creation).await?;
+    for pair in &pairs {
+        mirrors
+            .reverse_topic(name, step(pair, Reversal::Freeze))
+            .await?;
+    }
+    let status = mirrors.find(name).await?;
+    let is_frozen = |pair: &&Pair| {
+        status
+            .topics
+            .iter()
+            .any(|it| it.id == pair.local_id && it.record.is_frozen())
+    };
+    let frozen = Vec::from_iter(pairs.iter().filter(is_frozen));
+    let names = Vec::from_iter(frozen.iter().map(|it| it.name.as_str()));
+    let groups = match names.is_empty() {
+        true => Vec::new(),
+        false => {
+            clusters.connect(async |here, _| mirror_rollback::read_groups(here, &names).await)?
+        }
+    };
+    let mut table = Table::new(&["topic", "saved_records", "file"]);
+    for pair in frozen {
+        let (plans, saved) = clusters
+            .connect(async |here, source| save(here, source, pair, options.save_to).await)?;
+        let partitions = Vec::from_iter((0..pair.partitions as u32).map(|it| (pair.local_id, it)));
+        for group in groups
+            .iter()
+            .filter(|it| it.offsets.keys().any(|(topic, _)| *topic == pair.name))
+        {
+            for removed in partitions.chunks(PARTITIONS_PER_CALL_MAX) {
+                let clearing = ImportedOffsets {
+                    group: group.name.clone(),
+                    sequence: CLEARING_SEQUENCE,
+                    offsets: Vec::new(),
+                    removed: removed.to_vec(),
+                };
+                mirrors.import_offsets(clearing).await?;
+            }
+        }
+        let rewind = Reversal::Rewind(plans.iter().map(|it| it.point).collect());
+        mirrors.reverse_topic(name, step(pair, rewind)).await?;
+        let file = saved.file.map(|it| it.display().to_string());
+        table.row([json!(pair.name), json!(saved.records), json!(file)]);
+    }
+    let text = match options.form {
+        Form::Table => format!(
+            "{}mirror {name} copies {} reversed topics\n",
+            table.text(),
+            pairs.len()
+        ),
+        Form::Json => format!("{:#}\n", json!({ "name": name, "topics": table.json() })),
+    };
+    Ok(Answer {
+        text,
+        healthy: true,
+    })
+}
+
+/// Saves what a topic will lose. It first waits until no leader takes records any more.
+async fn save(
+    here: &mut Client,
+    source: &mut Client,
+    pair: &Pair,
+    directory: Option<&Path>,
+) -> Result<(Vec<mirror_reverse::PartitionPlan>, mirror_reverse::Saved)> {
+    mirror_reverse::wait_until_frozen(here, pair).await?;
+    let mut plans = mirror_reverse::plan(here, source, pair).await?;
+    for _ in 0..SAVES_MAX {
+        let saved = mirror_reverse::save(here, pair, &plans, directory).await?;
+        let again = mirror_reverse::plan(here, source, pair).await?;
+        if again
+            .iter()
+            .zip(&plans)
+            .all(|(new, old)| new.left_behind.end == old.left_behind.end)
+        {
+            return Ok((plans, saved));
+        }
+        plans = again;
+    }
+    anyhow::bail!(
+        "topic {} is still changing here; run the command again",
+        pair.name
+    )
+}
+
+fn step(pair: &Pair, step: Reversal) -> NewMirroredTopic {
+    let topic = NewTopic {
+        name: pair.name.clone(),
+        id: pair.local_id,
+        partitions: pair.partitions as i32,
+        replication_factor: -1,
+        assignment: Vec::new(),
+        configs: Default::default(),
+    };
+    // The later time tells which of two handovers of a topic is the newer one.
+    step.encode(
+        topic,
+        pair.source_id,
+        pair.handover.current_as_of_ms.saturating_add(1),
+    )
+}
+
+pub(super) fn rollback(
+    clusters: &Clusters<'_>,
+    form: Form,
+    confirm: impl FnOnce(&str) -> Result<()>,
+) -> Result<Answer> {
+    let selection = Selection::new(&clusters.source.filter)?;
+    let pairs = clusters
+        .connect(async |here, former| mirror_reverse::find_pairs(here, former, &selection).await)?;
+    ensure!(
+        !pairs.is_empty(),
+        "no selected topic here was promoted from the source"
+    );
+    confirm(&format!(
+        "appends records to {} topics at the source, and replaces their group offsets there",
+        pairs.len()
+    ))?;
+    let totals =
+        clusters.connect(async |here, former| mirror_rollback::run(here, former, &pairs).await)?;
+    let names = Vec::from_iter(pairs.iter().map(|it| it.name.as_str()));
+    let text = match form {
+        Form::Table => format!(
+            "{}rolled back {}: appended {} records, and set the offsets of {} groups\n",
+            String::from_iter(totals.warnings.iter().map(|it| format!("warning: {it}\n"))),
+            names.join(", "),
+            totals.records,
+            totals.groups
+        ),
+        Form::Json => {
+            let answer = json!({
+                "topics": names,
+                "records": totals.records,
+                "groups": totals.groups,
+                "warnings": totals.warnings,
+            });
+            format!("{answer:#}\n")
+        }
+    };
+    Ok(Answer {
+        text,
+        healthy: true,
+    })
+}

@@ -1,0 +1,306 @@
+//! The handover of a topic between two clusters (feature level 11, `docs/internals/mirror.md`).
+//!
+//! The types of [`crate::mirror`] are released and cannot grow. So a handover is stored under keys
+//! that no partition has, and only this module knows them.
+
+use crate::ids::{LeaderEpoch, TopicId};
+use crate::message::NewTopic;
+use crate::mirror::{
+    LastEpoch, MirrorChange, MirrorDefinition, MirroredTopic, NewMirroredTopic, Progress,
+    StopReason,
+};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+/// DescribeConfigs returns a [`Handover`] under this key, but only if the request names it.
+pub const CONFIG_KEY: &str = "mirror.handover";
+/// A line of a report's `waiting` list that starts with this blocks nothing.
+pub const NOTE_PREFIX: &str = "note: ";
+/// The sequence number of an import that removes offsets whoever has committed them.
+pub const CLEARING_SEQUENCE: u64 = u64::MAX;
+/// The leader epoch of an imported offset that is a share group's start offset.
+pub const SHARE_START_EPOCH: i32 = -2;
+
+const REWIND: u32 = 1 << 31;
+const PROMOTION: u32 = 1 << 30;
+const CUT: u32 = 1 << 29;
+/// The rate in a creation that replaces the definition of an existing mirror.
+const ALTERATION_RATE: u64 = u64::MAX;
+const LAG_SECONDS: TopicId = TopicId([0xff; 16]);
+const LAG_BYTES: TopicId = TopicId([0xfe; 16]);
+
+/// Where a reversed partition's own records end, and the copy of the other cluster's begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Rewind {
+    pub offset: i64,
+    /// The first leader epoch of the copy.
+    pub epoch: LeaderEpoch,
+}
+
+impl MirroredTopic {
+    /// The copy's end at the promotion, with the source's epoch there. The partition's leader
+    /// reports it just after the promotion.
+    pub fn cut(&self, partition: u32) -> Option<LastEpoch> {
+        self.last_epochs.get(&(partition | CUT)).copied()
+    }
+
+    #[doc(hidden)]
+    pub fn set_cut(&mut self, partition: u32, cut: LastEpoch) {
+        if self.last_epochs.remove(&(partition | PROMOTION)).is_some() {
+            self.last_epochs.insert(partition | CUT, cut);
+        }
+    }
+
+    /// The partitions whose cut is not reported yet, each with the leader epoch that starts there.
+    #[doc(hidden)]
+    pub fn awaited_cuts(&self) -> impl Iterator<Item = (u32, LeaderEpoch)> {
+        let awaited = self.last_epochs.range(PROMOTION..REWIND);
+        awaited.map(|(key, it)| (key & !PROMOTION, LeaderEpoch(it.source_epoch)))
+    }
+
+    #[doc(hidden)]
+    pub fn await_cut(&mut self, partition: u32, epoch: LeaderEpoch) {
+        let entry = LastEpoch {
+            end: -1,
+            source_epoch: epoch.0,
+        };
+        self.last_epochs.insert(partition | PROMOTION, entry);
+    }
+
+    #[doc(hidden)]
+    pub fn rewind(&self, partition: u32) -> Option<Rewind> {
+        let entry = self.last_epochs.get(&(partition | REWIND))?;
+        Some(Rewind {
+            offset: entry.end,
+            epoch: LeaderEpoch(entry.source_epoch),
+        })
+    }
+
+    #[doc(hidden)]
+    pub fn set_rewind(&mut self, partition: u32, offset: i64, epoch: LeaderEpoch) {
+        let entry = LastEpoch {
+            end: offset,
+            source_epoch: epoch.0,
+        };
+        self.last_epochs.insert(partition | REWIND, entry);
+    }
+
+    /// Whether the only thing that has stopped the copy is that the source has deleted the topic.
+    pub fn is_deleted_at_source(&self) -> bool {
+        !self.stopped.is_empty() && self.stopped.values().all(|it| *it == StopReason::Deleted)
+    }
+
+    /// Whether a reversal has made the topic read-only, and has not rewound it yet.
+    #[doc(hidden)]
+    pub fn is_frozen(&self) -> bool {
+        self.first_offsets.contains_key(&REWIND)
+    }
+
+    #[doc(hidden)]
+    pub fn freeze(&mut self) {
+        self.first_offsets.insert(REWIND, 0);
+    }
+}
+
+/// One step of turning a topic into the copy of its former copy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Reversal {
+    /// Makes the topic read-only.
+    Freeze,
+    /// Truncates each partition, in the order of their numbers, and starts the copy there.
+    Rewind(Vec<RewindPoint>),
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RewindPoint {
+    pub offset: i64,
+    /// The other cluster's leader epoch of the record before it, or -1.
+    pub source_epoch: i32,
+    /// Whether committed records follow it here.
+    pub drops_records: bool,
+}
+
+impl Reversal {
+    /// `topic` has the id of the existing topic.
+    pub fn encode(self, topic: NewTopic, source_id: TopicId, current_ms: i64) -> NewMirroredTopic {
+        let mut first_offsets = BTreeMap::from([(u32::MAX, 0)]);
+        if let Reversal::Rewind(points) = self {
+            for (number, point) in (0..).zip(points) {
+                first_offsets.insert(number, point.offset);
+                let flags = i64::from(point.source_epoch) << 1 | i64::from(point.drops_records);
+                first_offsets.insert(number | CUT, flags);
+            }
+        }
+        NewMirroredTopic {
+            topic,
+            source_id,
+            first_offsets,
+            created_ms: current_ms,
+        }
+    }
+
+    /// `None` for an ordinary new topic.
+    pub fn decode(new: &NewMirroredTopic) -> Option<Reversal> {
+        let offsets = &new.first_offsets;
+        offsets.get(&u32::MAX)?;
+        let points = offsets.range(..CUT).map(|(number, offset)| {
+            let flags = offsets.get(&(number | CUT)).copied().unwrap_or(-1);
+            RewindPoint {
+                offset: *offset,
+                source_epoch: (flags >> 1) as i32,
+                drops_records: flags & 1 == 1,
+            }
+        });
+        let points = Vec::from_iter(points);
+        Some(match points.is_empty() {
+            true => Reversal::Freeze,
+            false => Reversal::Rewind(points),
+        })
+    }
+}
+
+impl MirrorChange {
+    /// Replaces the definition of an existing mirror.
+    pub fn alter(definition: MirrorDefinition) -> MirrorChange {
+        MirrorChange::Create {
+            definition,
+            bytes_per_second: ALTERATION_RATE,
+            skips_expired: false,
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn alteration(&self) -> Option<&MirrorDefinition> {
+        match self {
+            MirrorChange::Create {
+                definition,
+                bytes_per_second: ALTERATION_RATE,
+                ..
+            } => Some(definition),
+            _ => None,
+        }
+    }
+}
+
+impl Progress {
+    /// An upper bound of the age of the oldest record that is not copied.
+    pub fn lag_seconds(&self) -> Option<u64> {
+        self.lags
+            .iter()
+            .find(|it| it.0 == LAG_SECONDS)
+            .map(|it| it.1)
+    }
+
+    /// An estimate from the sizes of the source's logs.
+    pub fn lag_bytes(&self) -> Option<u64> {
+        self.lags.iter().find(|it| it.0 == LAG_BYTES).map(|it| it.1)
+    }
+
+    #[doc(hidden)]
+    pub fn add_totals(&mut self, seconds: u64, bytes: Option<u64>) {
+        self.lags.push((LAG_SECONDS, seconds));
+        self.lags.extend(bytes.map(|it| (LAG_BYTES, it)));
+    }
+}
+
+/// What a cluster tells another about a topic that is, or was, a copy.
+///
+/// Its text is `SOURCE_ID STATE CURRENT_MS PARTITION:OFFSET:EPOCH...`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Handover {
+    pub source_id: TopicId,
+    pub is_promoted: bool,
+    /// For a compacted topic: the copy had everything that the source had at this time.
+    pub current_as_of_ms: i64,
+    /// An epoch is negative if the copy's last batch does not tell it.
+    pub cuts: BTreeMap<u32, LastEpoch>,
+}
+
+impl Handover {
+    pub fn of(record: &MirroredTopic) -> Handover {
+        let cuts = record.last_epochs.range(CUT..PROMOTION);
+        Handover {
+            source_id: record.source_id,
+            is_promoted: record.is_promoted(),
+            current_as_of_ms: record.current_as_of_ms,
+            cuts: cuts.map(|(key, cut)| (key & !CUT, *cut)).collect(),
+        }
+    }
+}
+
+impl fmt::Display for Handover {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let id = u128::from_be_bytes(self.source_id.0);
+        let state = if self.is_promoted { "promoted" } else { "copy" };
+        write!(f, "{id:032x} {state} {}", self.current_as_of_ms)?;
+        let mut cuts = self.cuts.iter();
+        cuts.try_for_each(|(number, it)| write!(f, " {number}:{}:{}", it.end, it.source_epoch))
+    }
+}
+
+impl FromStr for Handover {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let cut = |word: &str| {
+            let mut numbers = word.split(':');
+            let partition = numbers.next()?.parse().ok()?;
+            let cut = LastEpoch {
+                end: numbers.next()?.parse().ok().filter(|it| *it >= 0)?,
+                source_epoch: numbers.next()?.parse().ok()?,
+            };
+            Some((partition, cut))
+        };
+        let parse = || {
+            let mut words = text.split(' ');
+            Some(Handover {
+                source_id: TopicId(u128::from_str_radix(words.next()?, 16).ok()?.to_be_bytes()),
+                is_promoted: words.next()? == "promoted",
+                current_as_of_ms: words.next()?.parse().ok()?,
+                cuts: words.map(cut).collect::<Option<_>>()?,
+            })
+        };
+        parse().ok_or("the handover has an unknown format")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mirror::MirrorState;
+
+    #[test]
+    fn a_cut_is_stored_once_and_survives_its_text() {
+        let mut record = MirroredTopic {
+            mirror: "main".to_owned(),
+            source_id: TopicId([10; 16]),
+            state: MirrorState::Promoted { end_sum: None },
+            first_offsets: BTreeMap::new(),
+            stopped: BTreeMap::new(),
+            current_as_of_ms: 5,
+            last_epochs: BTreeMap::new(),
+        };
+        record.set_rewind(1, 20, LeaderEpoch(2));
+        record.await_cut(1, LeaderEpoch(4));
+        assert_eq!(Vec::from_iter(record.awaited_cuts()), [(1, LeaderEpoch(4))]);
+        for end in [70, 80] {
+            record.set_cut(
+                1,
+                LastEpoch {
+                    end,
+                    source_epoch: 3,
+                },
+            );
+        }
+        assert_eq!(record.awaited_cuts().count(), 0);
+        let text = Handover::of(&record).to_string();
+        assert_eq!(text, "0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a promoted 5 1:70:3");
+        assert_eq!(text.parse(), Ok(Handover::of(&record)));
+        assert!("0a promoted 5 1:-7:3".parse::<Handover>().is_err());
+    }
+}

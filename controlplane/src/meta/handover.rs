@@ -1,0 +1,149 @@
+//! The leader epochs and the records by which a topic changes its owner (feature level 11).
+
+use super::{Change, partition, tiering};
+use control_api::handover::{Reversal, RewindPoint};
+use control_api::ids::{LeaderEpoch, TopicId};
+use control_api::image::MetadataEvent;
+use control_api::message::ControlError;
+use control_api::mirror::{LastEpoch, MirrorState, MirroredTopic, NewMirroredTopic, StopReason};
+
+/// Gives each partition a new leader epoch. The cut is where it starts, whoever leads by then.
+pub(super) fn await_cuts(change: &mut Change, topic: TopicId) {
+    let Some(mut record) = change.image.mirrors.topics.get(&topic).cloned() else {
+        return;
+    };
+    for number in 0..partition_count(change, topic) {
+        record.await_cut(number, begin_epoch(change, (topic, number), false));
+    }
+    store(change, topic, record);
+}
+
+/// Ignores the cuts that are not awaited.
+pub(super) fn store_cuts(change: &mut Change, topic: TopicId, cuts: &[(u32, LastEpoch)]) {
+    let Some(known) = change
+        .image
+        .mirrors
+        .topics
+        .get(&topic)
+        .filter(|it| it.is_promoted())
+    else {
+        return;
+    };
+    let mut record = known.clone();
+    for (number, cut) in cuts {
+        record.set_cut(*number, *cut);
+    }
+    if record != *known {
+        store(change, topic, record);
+    }
+}
+
+/// A repeated step changes nothing.
+pub(super) fn reverse(
+    change: &mut Change,
+    mirror: &str,
+    new: &NewMirroredTopic,
+    step: Reversal,
+) -> Result<(), ControlError> {
+    let topic = new.topic.id;
+    let count = partition_count(change, topic);
+    let refuse = |why: &str| Err(ControlError::InvalidRequest(why.to_owned()));
+    let known = change.image.mirrors.topics.get(&topic);
+    let known = known.filter(|it| !it.is_promoted());
+    if count == 0 {
+        return Err(ControlError::UnknownTopic);
+    }
+    if known.is_some_and(|it| it.mirror != mirror || it.source_id != new.source_id) {
+        return refuse("it is the copy of another topic");
+    }
+    let is_frozen = known.map(MirroredTopic::is_frozen);
+    let mut record = MirroredTopic {
+        mirror: mirror.to_owned(),
+        source_id: new.source_id,
+        state: MirrorState::Mirroring,
+        first_offsets: Default::default(),
+        stopped: Default::default(),
+        current_as_of_ms: new.created_ms,
+        last_epochs: Default::default(),
+    };
+    match (step, is_frozen) {
+        (Reversal::Freeze, Some(_)) | (Reversal::Rewind(_), Some(false)) => return Ok(()),
+        (Reversal::Freeze, None) => {
+            record.freeze();
+            record.stopped = (0..count).map(|it| (it, StopReason::Truncated)).collect();
+        }
+        (Reversal::Rewind(points), Some(true)) if points.len() == count as usize => {
+            let has_leader = |number| {
+                partition(change.image, (topic, number)).is_some_and(|it| it.leader.is_some())
+            };
+            if !(0..count).all(has_leader) {
+                return refuse("a partition has no leader");
+            }
+            for (number, point) in (0..).zip(points) {
+                rewind(change, &mut record, (topic, number), point);
+            }
+        }
+        _ => return refuse("it was promoted meanwhile, or has other partitions"),
+    }
+    store(change, topic, record);
+    Ok(())
+}
+
+fn rewind(
+    change: &mut Change,
+    record: &mut MirroredTopic,
+    place: (TopicId, u32),
+    mut point: RewindPoint,
+) {
+    let remote = change
+        .image
+        .replica_state(place.0, place.1)
+        .and_then(|it| it.remote);
+    // A remote tier cannot be truncated, so the partition is copied from its start.
+    if remote.is_some_and(|it| it.end() > point.offset) {
+        tiering::set(change, place, None);
+        point.offset = 0;
+        point.drops_records = true;
+    }
+    let epoch = begin_epoch(change, place, point.drops_records);
+    record.set_rewind(place.1, point.offset, epoch);
+    let last = LastEpoch {
+        end: point.offset,
+        source_epoch: point.source_epoch,
+    };
+    record
+        .last_epochs
+        .extend((point.offset > 0).then_some((place.1, last)));
+}
+
+/// Returns the first epoch in which a leader knows of this change. With `drops_records`, followers
+/// may truncate committed records, as after an unclean election.
+fn begin_epoch(change: &mut Change, place: (TopicId, u32), drops_records: bool) -> LeaderEpoch {
+    let Some(mut known) = change.partition(place) else {
+        return LeaderEpoch(0);
+    };
+    let epoch = LeaderEpoch(known.record.leader_epoch.0 + 1);
+    // Otherwise the next election raises it.
+    if known.record.leader.is_some() {
+        known.record.leader_epoch = epoch;
+        known.record.partition_epoch.0 += 1;
+        if drops_records {
+            known.integrity.unclean_epoch = Some(epoch);
+        }
+        change.push_partition(place, known);
+    }
+    epoch
+}
+
+fn partition_count(change: &Change, topic: TopicId) -> u32 {
+    change
+        .image
+        .topics
+        .get(&topic)
+        .map_or(0, |it| it.partitions.len() as u32)
+}
+
+fn store(change: &mut Change, topic: TopicId, record: MirroredTopic) {
+    let record = Some(record);
+    change.push(MetadataEvent::MirroredTopicChanged { topic, record });
+}

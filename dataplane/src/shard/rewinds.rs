@@ -1,0 +1,60 @@
+//! The elected replicas that must truncate before they lead, because their topic was reversed.
+//! `mirror/handover.rs` does it.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+use control_api::image::MetadataImage;
+
+use crate::io::Io;
+use crate::log::Offset;
+use crate::partition::Partition;
+use crate::partition::routes::PartitionKey;
+
+#[derive(Default)]
+pub(crate) struct Rewinds {
+    wanted: RefCell<Vec<PartitionKey>>,
+    /// Also those that are wanted.
+    running: RefCell<BTreeSet<PartitionKey>>,
+}
+
+impl Rewinds {
+    pub(super) fn request(&self, key: PartitionKey) {
+        if self.running.borrow_mut().insert(key) {
+            self.wanted.borrow_mut().push(key);
+        }
+    }
+
+    pub(crate) fn take_wanted(&self) -> Vec<PartitionKey> {
+        self.wanted.take()
+    }
+
+    pub(crate) fn finish(&self, key: PartitionKey) {
+        self.running.borrow_mut().remove(&key);
+    }
+}
+
+/// Where the log must be truncated. No transaction may stay open, because its marker would take an
+/// offset of the source.
+pub(crate) fn pending_rewind<I: Io>(
+    image: &MetadataImage,
+    key: PartitionKey,
+    partition: &Partition<I>,
+) -> Option<Offset> {
+    let record = image
+        .mirrors
+        .topics
+        .get(&key.topic)
+        .filter(|it| !it.is_promoted())?;
+    let rewind = record.rewind(key.partition.unsigned_abs())?;
+    let log = partition.log();
+    let newest_epoch = log.latest_epoch().or(log.checkpoint_epoch());
+    if newest_epoch >= Some(rewind.epoch) {
+        return None;
+    }
+    let open = log.producer_table().open_transactions().into_iter();
+    let to = open
+        .map(|it| it.first_offset)
+        .fold(Offset(rewind.offset), Offset::min);
+    (to < log.log_end() || partition.is_being_cut()).then_some(to)
+}
