@@ -202,6 +202,11 @@ pub async fn write_marker<I: Io>(
             .log
             .producer_table()
             .transaction_of(marker.producer.id);
+        if let Some((number, offset)) = state.as_ref().and_then(last_marker)
+            && !is_after(marker.number, number)
+        {
+            return Ok(Offset(offset.0 + 1).min(partition.log_end()));
+        }
         // In a reversed topic, the marker would take an offset of the source.
         let is_copy = || {
             partitions
@@ -210,11 +215,6 @@ pub async fn write_marker<I: Io>(
         };
         if state.as_ref().is_none_or(|it| it.first_offset.is_none()) && is_copy() {
             return Ok(partition.log_end());
-        }
-        if let Some((number, offset)) = state.as_ref().and_then(last_marker)
-            && !is_after(marker.number, number)
-        {
-            return Ok(Offset(offset.0 + 1).min(partition.log_end()));
         }
         // The marker's transaction has ended here, and the marker would end the one of a newer epoch.
         if state.is_some_and(|it| it.first_offset.is_some() && marker.producer.epoch < it.epoch) {

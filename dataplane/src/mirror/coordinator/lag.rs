@@ -17,7 +17,7 @@ const SIZES_INTERVAL_MS: u64 = 60_000;
 const SAMPLES_MAX: usize = 16;
 
 /// The lag of the mirrors that one shard coordinates.
-pub(in crate::mirror) struct LagGauges {
+pub(crate) struct LagGauges {
     seconds: IntGauge,
     bytes: IntGauge,
     by_mirror: RefCell<BTreeMap<String, Lag>>,
@@ -30,7 +30,7 @@ pub(super) struct Lag {
 }
 
 impl LagGauges {
-    pub(in crate::mirror) fn register(
+    pub(crate) fn register(
         registry: &Registry,
         shard: ShardId,
     ) -> prometheus::Result<Self> {
