@@ -41,6 +41,11 @@ def test_only_the_tiered_topic_uploads(tmp_path):
     assert runs["uploads-untiered"]["uploaded_megabytes_per_second"] < 0.1 < runs["uploads-tiered"]["uploaded_megabytes_per_second"]
 
 
+def test_only_the_run_with_a_backup_fills_the_store(tmp_path):
+    runs = runs_of(tmp_path, "--only", "backup", "--partitions", 1, "--megabytes-per-second", 1, "--backup-seconds", 1)
+    assert runs["backup-off"]["stored_megabytes"] < 0.1 < 1 < runs["backup-on"]["stored_megabytes"]
+
+
 def test_growth_changes_only_the_remote_part(tmp_path):
     runs = runs_of(tmp_path, "--only", "growth", "--remote-megabytes", 2, "--local-megabytes", 2)
     small, large = runs["growth-small"], runs["growth-large"]

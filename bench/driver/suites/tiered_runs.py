@@ -1,5 +1,7 @@
 """One run of each benchmark of `scripts/bench --tiering`. A run that did not do what it claims to measure has an `error`."""
 
+import argparse
+import contextlib
 import os
 import signal
 import time
@@ -78,6 +80,28 @@ def produce_steadily(server: Millrace, is_tiered: bool, partitions: int, megabyt
     elif is_tiered and upload_rate < UPLOADED_SHARE_MIN * megabytes_per_second:
         run["error"] = f"only {upload_rate:.1f} MB/s were uploaded: raise --seconds or change --megabytes-per-second"
     return run | {"uploaded_megabytes_per_second": upload_rate, "pending_megabytes": pending / 1e6}
+
+
+def produce_with_backup(server: Millrace, store: Path, has_backup: bool, options: argparse.Namespace) -> Run:
+    """Keyed producers at a fixed rate on an untiered topic, for two intervals of the backup."""
+    interval_ms = options.backup_seconds * 1000 if has_backup else 0
+    server.use_topic(options.partitions, 1, {})
+    server.operate("controller", "configs", "set", f"backup.interval.ms={interval_ms}")
+    load = replace(workloads.keyed(options.partitions), rate=options.megabytes_per_second * 1_000_000 // workloads.RECORD_BYTES)
+    os.sync()
+    run = franz.measure(server, franz.flags_of(load), 2 * options.backup_seconds, LEAD_IN_SECONDS)
+    peak_bytes = server.cluster.resident_bytes(peak=True)
+    stored_bytes = 0
+    for path in store.rglob("*"):
+        with contextlib.suppress(FileNotFoundError):
+            stored_bytes += path.stat().st_size if path.is_file() else 0
+    if run["unfinished"]:
+        run["error"] = "the producers fell behind: lower --megabytes-per-second"
+    elif has_backup and stored_bytes < options.megabytes_per_second * 1e6 * options.backup_seconds:
+        run["error"] = f"the backup has only {stored_bytes / 1e6:.0f} MB, less than one interval's records"
+    elif peak_bytes > tiered_topics.SMALL_MEMORY_MEBIBYTES << 20:
+        run["error"] = f"the broker used {peak_bytes >> 20} MiB, more than it was given"
+    return run | {"stored_megabytes": stored_bytes / 1e6, "peak_memory_megabytes": peak_bytes / 1e6}
 
 
 def prepare_growth(server: Millrace, remote_megabytes: int, local_megabytes: int) -> None:

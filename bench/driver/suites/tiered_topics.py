@@ -23,6 +23,7 @@ REMOTE_ONLY = {"remote.storage.enable": "true", "segment.bytes": str(SEGMENT_BYT
 # Uploads catch up after each step, which limits what is on the disk twice.
 FILL_STEP_MEGABYTES = 1000
 UPLOAD_SECONDS_MAX = 600
+SMALL_MEMORY_MEBIBYTES = 512
 # The tests' shorter intervals would add to Kafka's CPU time.
 KAFKA_SETTINGS = "remote.log.manager.task.interval.ms=2000\nlog.retention.check.interval.ms=2000\n"
 
@@ -36,6 +37,8 @@ class TieredLab(Lab):
         super().__init__(*arguments)
         # Whether the next Millrace cluster gets a `delay`.
         self.delays_store = False
+        # Whether its broker gets `SMALL_MEMORY_MEBIBYTES`.
+        self.limits_memory = False
         # By the cluster's port.
         self.stores: dict[int, Path] = {}
 
@@ -47,6 +50,8 @@ class TieredLab(Lab):
     def millrace_environment(self, stack: contextlib.ExitStack, port: int) -> dict[str, str]:
         store = self.new_store(stack, port)
         environment = {"MILLRACE_TIERED_STORE": str(store)}
+        if self.limits_memory:
+            environment["MILLRACE_MEMORY"] = str(SMALL_MEMORY_MEBIBYTES)
         if self.delays_store:
             self.delay = StoreDelay(stack, store)
             environment |= self.delay.environment

@@ -39,6 +39,15 @@ COLUMNS = {
         "MB pending": "pending_megabytes",
         "CPU s/GB": "cpu_seconds_per_gigabyte",
     },
+    "backup": {
+        "p50 ms": "p50_ms",
+        "p99 ms": "p99_ms",
+        "p99.9 ms": "p999_ms",
+        "MB/s produced": RATE,
+        "MB in the store": "stored_megabytes",
+        "Peak memory MB": "peak_memory_megabytes",
+        "CPU s/GB": "cpu_seconds_per_gigabyte",
+    },
     "growth": {
         "Remote MB": "remote_megabytes",
         "Local MB": "local_megabytes",
@@ -53,6 +62,7 @@ RATIOS = [
     Ratio("reads", RATE, 1, "kafka"),
     Ratio("latency-delayed", RATE, 0.7, other_workload="latency-direct"),
     Ratio("uploads-tiered", "p99_ms", 1.5, other_workload="uploads-untiered"),
+    Ratio("backup-on", "p99_ms", 1.5, other_workload="backup-off"),
     *(
         Ratio("growth-large", figure, 1.2, other_workload="growth-small")
         for figure in ("memory_megabytes", "peak_memory_megabytes", "restart_seconds", "move_seconds")
@@ -72,7 +82,7 @@ def directory(text: str) -> Path:
 
 class Tiering(Suite):
     """Measures tiered storage with a directory as the store: remote reads against Apache Kafka, reads from a slow store, producers'
-    latency during uploads, and what ten times the remote data costs a broker."""
+    latency during uploads and backups, and what ten times the remote data costs a broker."""
 
     name = "tiering"
     lab_class = TieredLab
@@ -83,9 +93,10 @@ class Tiering(Suite):
         parser.servers(SERVERS)
         parser.rounds(5, warm_up_seconds=60)
         parser.number("--megabytes", 2000, "remote records of reads and latency; far more than the block cache", WARM_UP_DIVISOR)
-        parser.number("--partitions", 8, "partitions of reads, latency and uploads")
+        parser.number("--partitions", 8, "partitions of reads, latency, uploads and backup")
         parser.number("--seconds", 10, "duration of each run of uploads")
-        parser.number("--megabytes-per-second", 30, "the producers' fixed rate in uploads")
+        parser.number("--megabytes-per-second", 30, "the producers' fixed rate in uploads and backup")
+        parser.number("--backup-seconds", 20, "the backup's interval; each run of backup lasts two")
         parser.number("--remote-megabytes", 400, f"the smaller remote part in growth; the other is {GROWTH_FACTOR} times as large")
         parser.number("--local-megabytes", 200, "the local part in growth")
         parser.add_argument("--store", type=directory, metavar="DIR", help="where the stores are made (default: TMPDIR, like the logs)")
@@ -101,9 +112,10 @@ class Tiering(Suite):
         return {"reads": lambda: float(tiered_runs.read(kafka)["cpu_seconds_per_gigabyte"])}
 
     def run(self) -> None:
-        benchmarks = {"reads": self.reads, "latency": self.latency, "uploads": self.uploads, "growth": self.growth}
+        benchmarks = {"reads": self.reads, "latency": self.latency, "uploads": self.uploads, "backup": self.backup, "growth": self.growth}
         for name in self.options.only:
             self.lab.delays_store = name == "latency"
+            self.lab.limits_memory = name == "backup"
             benchmarks[name]()
             self.lab.stop_all_but([])
 
@@ -146,6 +158,15 @@ class Tiering(Suite):
                 return tiered_runs.produce_steadily(server, is_tiered, options.partitions, options.megabytes_per_second, options.seconds)
 
         self.alternate(["uploads-untiered", "uploads-tiered"], measure)
+
+    def backup(self) -> None:
+        def measure(case: str) -> Run:
+            with self.lab.single_run("millrace"):
+                server = self.lab.server("millrace")
+                assert isinstance(server, Millrace)
+                return tiered_runs.produce_with_backup(server, self.lab.stores[server.port], case == "backup-on", self.options)
+
+        self.alternate(["backup-off", "backup-on"], measure)
 
     def growth(self) -> None:
         clusters = {}
