@@ -277,6 +277,13 @@ groups:
         annotations:
           summary: "{{ $value }} replicas cannot leave a dead or decommissioned broker."
           runbook: docs/troubleshooting.md#millracebalancerblocked
+      - alert: MillraceBackupOld
+        expr: max by (cluster) (millrace_backup_age_seconds > clamp_min(3 * millrace_backup_interval_seconds, 60))
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Records of the last {{ $value | humanizeDuration }} cannot be restored from the backup."
+          runbook: docs/troubleshooting.md#millracebackupold
       - alert: MillraceTieredSnapshotOld
         expr: time() - (max by (cluster) (millrace_tiered_snapshot_timestamp_seconds) > 0) > 900
         for: 5m
@@ -310,6 +317,13 @@ groups:
         annotations:
           summary: "A mirror has had problems for ten minutes."
           runbook: docs/troubleshooting.md#millracemirrorfailing
+      - alert: MillraceMirrorBehind
+        expr: max by (cluster) (millrace_mirror_lag_seconds) > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A mirror is {{ $value | humanizeDuration }} behind its source; millrace mirror status names it."
+          runbook: docs/troubleshooting.md#millracemirrorbehind
       - alert: MillraceMirrorLateWrites
         expr: sum by (cluster) (millrace_mirror_late_offsets) > 0
         labels: {severity: warning}

@@ -407,6 +407,23 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceBalancerBlocked",cluster="bad"}', value: 1}]
+  - name: MillraceBackupOld
+    interval: 1m
+    input_series:
+      - {series: 'millrace_backup_age_seconds{cluster="bad",instance="1"}', values: 20x10 80+60x20}
+      - {series: 'millrace_backup_interval_seconds{cluster="bad",instance="1"}', values: 20x30}
+      - {series: 'millrace_backup_age_seconds{cluster="good",instance="2"}', values: 20x19 70 20x10}
+      - {series: 'millrace_backup_interval_seconds{cluster="good",instance="2"}', values: 20x30}
+      - {series: 'millrace_backup_age_seconds{cluster="hourly",instance="3"}', values: 0+60x30}
+      - {series: 'millrace_backup_interval_seconds{cluster="hourly",instance="3"}', values: 3600x30}
+      - {series: 'millrace_backup_age_seconds{cluster="off",instance="4"}', values: 0x30}
+      - {series: 'millrace_backup_interval_seconds{cluster="off",instance="4"}', values: 0x30}
+    alert_rule_test:
+      - {eval_time: 12m, alertname: MillraceBackupOld, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceBackupOld",cluster="bad"}', value: 1}]
   - name: MillraceTieredSnapshotOld
     interval: 1m
     input_series:
@@ -464,6 +481,17 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceMirrorFailing",cluster="bad"}', value: 1}]
+  - name: MillraceMirrorBehind
+    interval: 1m
+    input_series:
+      - {series: 'millrace_mirror_lag_seconds{cluster="bad",instance="1",shard="0"}', values: 0+60x30}
+      - {series: 'millrace_mirror_lag_seconds{cluster="good",instance="1",shard="0"}', values: 5x30}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: MillraceMirrorBehind, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceMirrorBehind",cluster="bad"}', value: 1}]
   - name: MillraceMirrorLateWrites
     interval: 1m
     input_series:

@@ -1,5 +1,6 @@
 """SeaweedFS as an S3 server with one bucket and static keys. Start it only inside a network namespace of the test's own."""
 
+import json
 import os
 import re
 import subprocess
@@ -28,8 +29,10 @@ class SeaweedFS:
         self.directory, self.keys_file = directory, directory / "keys"
         directory.mkdir()
         self.keys_file.write_text(f"aws_access_key_id = {KEY_ID}\naws_secret_access_key = {SECRET}\n")
-        credentials = f'[{{"accessKey": "{KEY_ID}", "secretKey": "{SECRET}"}}]'
-        (directory / "s3.json").write_text(f'{{"identities": [{{"name": "test", "credentials": {credentials}, "actions": ["Admin"]}}]}}')
+        identity = {"name": "test", "credentials": [{"accessKey": KEY_ID, "secretKey": SECRET}], "actions": ["Admin"]}
+        # It keeps its keys in memory, and creates each at its first use.
+        kms = {"default_provider": "local", "providers": {"local": {"type": "local", "enableOnDemandCreate": True}}}
+        (directory / "s3.json").write_text(json.dumps({"identities": [identity], "kms": kms}))
 
     def __enter__(self) -> Self:
         ports = ["-master.port=18440", "-volume.port=18441", "-filer.port=18442", "-s3.port=18443", "-s3.port.iceberg=0"]

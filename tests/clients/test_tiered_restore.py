@@ -25,20 +25,29 @@ TIERED = ["remote.storage.enable=true", "segment.bytes=1048576", "local.retentio
 
 
 class Site(Launcher):
-    """A cluster with a secret, whose brokers store a snapshot every second."""
+    """A cluster with a secret, whose brokers store a snapshot every second. `settings` are further flags of the brokers."""
 
     programs = current_programs()
 
-    def __init__(self, data, port, size, store):
+    def __init__(self, data, port, size, store, **settings):
         super().__init__(data, port, controllers=size, brokers=size)
         data.mkdir(exist_ok=True)
         self.store, self.numbers, self.secret_file = store, range(1, size + 1), data / "secret"
+        self.settings = settings
         if not self.secret_file.exists():
             self.secret_file.touch(0o600)
             self.secret_file.write_text(secrets.token_hex(32))
 
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.kill_all()
+        print(*self.log_tails(), sep="\n")
+        self.remove()
+
     def flags(self, kind, number):
-        tiering = self.store | {"tiered_delete_delay": "1s", "tiered_snapshot_interval": "1s"}
+        tiering = self.store | {"tiered_delete_delay": "1s", "tiered_snapshot_interval": "1s"} | self.settings
         authorizer = {"authorizer_class_name": "standard", "super_users": "User:ANONYMOUS"}
         return super().flags(kind, number) | (tiering | authorizer if kind == "broker" else {})
 
@@ -64,9 +73,9 @@ class Site(Launcher):
         assert done.returncode == 0, done
         return done.stdout
 
-    def restore(self, number, yes=True, **overrides):
+    def restore(self, number, *options, yes=True, **overrides):
         flags = self.store | {"data": self.data / f"controller-{number}", "secret_file": self.secret_file} | overrides
-        return run("restore", "--from-bucket", *(["--yes"] if yes else []), *as_flags(flags))
+        return run("restore", "--from-bucket", *options, *(["--yes"] if yes else []), *as_flags(flags))
 
     def create_topic(self, name, partitions, configs=TIERED):
         flags = {"bootstrap": self.bootstrap, "partitions": partitions, "replicas": self.brokers, "config": configs}
@@ -106,15 +115,7 @@ def site(s3, tmp_path):
     """Makes clusters that all use the same prefix."""
     store = s3.flags() | {"tiered_store": f"s3://{seaweedfs.BUCKET}/{tmp_path.name}"}
     with contextlib.ExitStack() as stack:
-
-        def make(name, port, size=1):
-            made = Site(tmp_path / name, port, size, store)
-            stack.callback(made.remove)
-            stack.callback(lambda: print(*made.log_tails(), sep="\n"))
-            stack.callback(made.kill_all)
-            return made
-
-        yield make
+        yield lambda name, port, size=1: stack.enter_context(Site(tmp_path / name, port, size, store))
 
 
 def consumer(cluster, group):
