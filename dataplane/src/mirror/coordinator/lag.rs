@@ -30,10 +30,7 @@ pub(super) struct Lag {
 }
 
 impl LagGauges {
-    pub(crate) fn register(
-        registry: &Registry,
-        shard: ShardId,
-    ) -> prometheus::Result<Self> {
+    pub(crate) fn register(registry: &Registry, shard: ShardId) -> prometheus::Result<Self> {
         let gauge = |name: &str, help: &str| {
             let options = Opts::new(name, help).const_label("shard", shard.0.to_string());
             let gauge = IntGauge::with_opts(options)?;
