@@ -1,5 +1,5 @@
-//! A partition leader's part in a handover: it reports the cut after a promotion, and truncates its
-//! log for a reversal.
+//! A partition leader's part in a handover: it reports its last epoch before a promotion and the
+//! cut after it, and truncates its log for a reversal.
 
 use super::cursor::Cursor;
 use super::source::Source;
@@ -12,10 +12,14 @@ use crate::shard::internal_client::key_of;
 use crate::shard::rewinds::pending_rewind;
 use crate::shard::slots::renew_slot;
 use control_api::ids::LeaderEpoch;
-use control_api::mirror::{EmptiedPartition, LastEpoch, MirrorChange, MirrorImage, MirroredTopic};
+use control_api::mirror::{
+    EmptiedPartition, LastEpoch, MirrorChange, MirrorImage, MirrorState, MirroredTopic,
+};
 use std::rc::Rc;
 
 const TICK_MS: u64 = 100;
+/// Each report sends the records of its topics to every broker.
+const REPORT_PAUSE_MS: u64 = 300;
 const CUTS_PER_CALL_MAX: usize = 10_000;
 
 /// Runs for as long as the mirror exists.
@@ -31,6 +35,15 @@ pub(super) async fn report_cuts<I: Io>(source: Rc<Source<I>>) {
         let mut is_awaited = false;
         let mut cuts = Vec::new();
         for (topic, record) in mirrors.topics_of(&source.name) {
+            if let MirrorState::Draining(_) = record.state {
+                is_awaited = true;
+                let count = source
+                    .shard
+                    .with_image(|it| it.topics.get(&topic).map_or(0, |it| it.partitions.len()));
+                for number in 0..count as u32 {
+                    cuts.extend(find_new_end(&source, key_of((topic, number)), record).await);
+                }
+            }
             for (number, epoch) in record.awaited_cuts() {
                 is_awaited = true;
                 cuts.extend(find_cut(&source, key_of((topic, number)), record, epoch).await);
@@ -41,6 +54,9 @@ pub(super) async fn report_cuts<I: Io>(source: Rc<Source<I>>) {
             let _ = source
                 .change(MirrorChange::NoteEmptied(cuts.to_vec()))
                 .await;
+        }
+        if !cuts.is_empty() {
+            source.sleep(REPORT_PAUSE_MS).await;
         }
         if !is_awaited {
             settled = mirrors;
@@ -64,7 +80,33 @@ async fn find_cut<I: Io>(
     if partition.high_watermark() < end {
         return None;
     }
-    let cursor = Cursor::new(source.clone(), key, record.source_id, &partition);
+    describe(source, key, record, &partition, end).await
+}
+
+/// `None` unless this shard leads the partition, and its end is not stored yet.
+async fn find_new_end<I: Io>(
+    source: &Rc<Source<I>>,
+    key: PartitionKey,
+    record: &MirroredTopic,
+) -> Option<EmptiedPartition> {
+    let partition = source.shard.partitions.held_here(key).ok()?;
+    let end = partition.high_watermark();
+    let stored = record.last_epochs.get(&key.partition.unsigned_abs());
+    // A new leader's high watermark may be below the stored end.
+    if !partition.leads() || end < partition.log_end() || end.0 == stored.map_or(0, |it| it.end) {
+        return None;
+    }
+    describe(source, key, record, &partition, end).await
+}
+
+async fn describe<I: Io>(
+    source: &Rc<Source<I>>,
+    key: PartitionKey,
+    record: &MirroredTopic,
+    partition: &Partition<I>,
+    end: Offset,
+) -> Option<EmptiedPartition> {
+    let cursor = Cursor::new(source.clone(), key, record.source_id, partition);
     let source_epoch = cursor.epoch_before(end.0).await.ok()?.encode();
     Some(EmptiedPartition {
         topic: key.topic,

@@ -185,9 +185,13 @@ impl GroupCopier {
             self.known_shares.remove(group);
         }
         let starts = starts.into_iter().filter(|(_, it)| it.start >= 0);
-        let commits = starts
-            .map(|(key, it)| (key, (it.start, String::new())))
-            .collect();
+        let commits = starts.map(|(key, it)| {
+            // Kafka's start offset trails the last acknowledgements. The end was read before the lag.
+            let topic = topics.get(key.0.as_str()).filter(|_| it.lag == Some(0));
+            let end = topic.and_then(|topic| *topic.source_ends.get(key.1 as usize)?);
+            (key, (it.start.max(end.unwrap_or(0)), String::new()))
+        });
+        let commits = commits.collect();
         let mut offsets = translate(commits, topics, source.shard.io.wall_clock_ms());
         offsets
             .iter_mut()

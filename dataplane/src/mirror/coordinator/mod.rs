@@ -8,6 +8,7 @@ mod promotion;
 mod round;
 mod security;
 mod topics;
+mod verification;
 
 use self::groups::GroupCopier;
 pub(super) use self::lag::LagGauges;

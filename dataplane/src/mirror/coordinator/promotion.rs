@@ -2,6 +2,7 @@
 
 use super::groups::GroupCopier;
 use super::round::{Round, Topic, source_has};
+use super::verification;
 use crate::io::Io;
 use crate::mirror::selection::Selection;
 use crate::mirror::source::Source;
@@ -134,6 +135,10 @@ pub(super) async fn promote<I: Io>(
             "topic {} is still being written at the source; stop its producers",
             topic.name
         ));
+        return Ok(());
+    }
+    if let Some(obstacle) = verification::find_obstacle(client, &metadata, topics).await? {
+        waiting.push(obstacle);
         return Ok(());
     }
     let topics = topics

@@ -12,7 +12,7 @@ use control_api::ids::TopicId;
 use control_api::message::{
     ConfigChange, ConfigOperation, ConfigResource, NewPartitions, NewTopic,
 };
-use control_api::mirror::{MirrorChange, NewMirroredTopic};
+use control_api::mirror::{MirrorChange, NewMirroredTopic, StopReason};
 use kafka_client::Client;
 use kafka_client::metadata::Metadata;
 use kafka_client::offsets::EARLIEST;
@@ -54,6 +54,20 @@ pub(super) async fn add_missing<I: Io>(
             problems.push(format!("topic {name} is not copied, because another topic of that name exists here; exclude it, delete it here, or finish its `mirror reverse`"));
             continue;
         };
+        if record.is_deleted_at_source() && source_has(metadata, name, record) {
+            problems.push(format!(
+                "topic {name} is back at the source; `mirror resume` continues its copy"
+            ));
+        } else if record.is_deleted_at_source() {
+            problems.push(format!(
+                "topic {name} was created again at the source, and is not copied"
+            ));
+            let stops = record
+                .stopped
+                .keys()
+                .map(|number| (local.id, *number, StopReason::Recreated));
+            source.change(MirrorChange::Stop(stops.collect())).await?;
+        }
         if source_has(metadata, name, record) && partitions.len() > local.partitions.len() {
             let count = i32::try_from(partitions.len()).unwrap_or(i32::MAX);
             let added = source
