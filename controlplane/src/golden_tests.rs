@@ -211,7 +211,7 @@ fn every_version_of_everything_is_still_read() {
     known.extend(quorum_changes().into_iter().map(|(file, _)| file));
     // Those of a partition's log, its remote tier and the journal are the data plane's.
     let is_ours = |name: &str| {
-        !["log-", "tiered-", "journal-"]
+        !["log-", "tiered-", "journal-", "backup-"]
             .iter()
             .any(|it| name.starts_with(it))
     };

@@ -108,6 +108,7 @@ const IMPORT_RULES: [ImportRule; 7] = [
             "dataplane/src/broker/http.rs",
             "dataplane/src/broker/mod.rs",
             "dataplane/base/src/io/objects/client.rs",
+            "dataplane/base/src/io/objects/transport.rs",
             // It speaks to the control link's handshake, over a stream of its own making.
             "tests/fuzz/fuzz_targets/control_handshake.rs",
         ],

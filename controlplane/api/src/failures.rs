@@ -7,7 +7,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 pub const BACKUP_PREFIX: &str = "backup ";
 /// A text of [`FailureKind::ObjectStore`] about a store that works but gives no guarantee.
 #[doc(hidden)]
-pub const UNSAFE_STORE_PREFIX: &str = "unsafe: ";
+pub const UNRELIABLE_STORE_PREFIX: &str = "unreliable: ";
 
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FailureKind {

@@ -13,6 +13,7 @@ const EXPORT_TOPIC: TopicId = TopicId([0xff; 16]);
 const BEGIN: u32 = u32::MAX;
 const SHARE_START_FLAG: u32 = 1 << 31;
 const COMMIT_FLAG: u32 = 1 << 30;
+const ABORT_FLAGS: u32 = SHARE_START_FLAG | COMMIT_FLAG;
 
 /// A call of one export. The caller chooses a random token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,11 +51,12 @@ impl ExportStep {
 pub enum ExtraEntry {
     /// The start offset of a share group.
     ShareStart { partition: PartitionId, start: i64 },
-    /// A committed transaction whose marker may be missing from the partition.
-    Commit {
+    /// A decided transaction whose marker may be missing from the partition.
+    Decision {
         partition: PartitionId,
         producer_id: i64,
         number: i32,
+        is_commit: bool,
     },
 }
 
@@ -72,11 +74,15 @@ impl ExtraEntry {
             ExtraEntry::ShareStart { partition, start } => {
                 entry(partition, SHARE_START_FLAG, start, -1)
             }
-            ExtraEntry::Commit {
+            ExtraEntry::Decision {
                 partition,
                 producer_id,
                 number,
-            } => entry(partition, COMMIT_FLAG, producer_id, number),
+                is_commit,
+            } => {
+                let flags = if is_commit { COMMIT_FLAG } else { ABORT_FLAGS };
+                entry(partition, flags, producer_id, number)
+            }
         }
     }
 
@@ -89,10 +95,11 @@ impl ExtraEntry {
                 partition,
                 start: entry.offset,
             }),
-            COMMIT_FLAG => Some(ExtraEntry::Commit {
+            COMMIT_FLAG | ABORT_FLAGS => Some(ExtraEntry::Decision {
                 partition,
                 producer_id: entry.offset,
                 number: entry.leader_epoch,
+                is_commit: flags == COMMIT_FLAG,
             }),
             _ => None,
         }

@@ -4,7 +4,7 @@ use super::reports::Failures;
 use super::{Backend, Handlers, RaftGroup};
 use crate::meta::MetaState;
 use control_api::calls::{DescribeFailures, Handler, Outcome, ReportFailure};
-use control_api::failures::{BACKUP_PREFIX, FailureKind, UNSAFE_STORE_PREFIX};
+use control_api::failures::{BACKUP_PREFIX, FailureKind, UNRELIABLE_STORE_PREFIX};
 use control_api::message::ControlError;
 use std::collections::BTreeMap;
 use std::sync::{MutexGuard, PoisonError};
@@ -45,7 +45,7 @@ impl<B: Backend> Handler<DescribeFailures> for Handlers<B> {
 fn subject_of(ReportFailure { broker, kind, text }: &ReportFailure) -> (String, &str) {
     let subject = match kind {
         FailureKind::ObjectStore => {
-            if let Some(rest) = text.strip_prefix(UNSAFE_STORE_PREFIX) {
+            if let Some(rest) = text.strip_prefix(UNRELIABLE_STORE_PREFIX) {
                 return ("object store: tested".to_owned(), rest);
             }
             match text

@@ -1,5 +1,5 @@
 //! Pages of one unchanging state: committed offsets, the start offsets of share groups, and the
-//! commits whose markers may be missing. [`control_api::offsets_export`] has the calls.
+//! decisions whose markers may be missing. [`control_api::offsets_export`] has the calls.
 
 use super::{OffsetsState, export};
 use control_api::message::CommittedOffset;
@@ -70,16 +70,17 @@ pub(crate) fn page(state: &OffsetsState, cursor: Cursor, bytes_max: usize) -> Pa
     Page { entries, next }
 }
 
-/// Each with its group. Commits have none.
+/// Each with its group. Decisions have none.
 fn extras(state: &OffsetsState) -> impl Iterator<Item = (&str, ExtraEntry)> {
     let decided = state.transactions().flat_map(|it| &it.unfinished);
-    let commits = decided.filter(|it| it.marker.commit).flat_map(|decided| {
-        let commit = |partition: &PartitionId| ExtraEntry::Commit {
+    let decisions = decided.flat_map(|decided| {
+        let entry = |partition: &PartitionId| ExtraEntry::Decision {
             partition: *partition,
             producer_id: decided.marker.producer.id,
             number: decided.marker.number,
+            is_commit: decided.marker.commit,
         };
-        decided.partitions.iter().map(commit).map(|it| ("", it))
+        decided.partitions.iter().map(entry).map(|it| ("", it))
     });
     let starts = state.shares.group_names().flat_map(|group| {
         state.shares.summaries(group, None).map(move |it| {
@@ -90,7 +91,7 @@ fn extras(state: &OffsetsState) -> impl Iterator<Item = (&str, ExtraEntry)> {
             (group, entry)
         })
     });
-    commits.chain(starts)
+    decisions.chain(starts)
 }
 
 #[cfg(test)]

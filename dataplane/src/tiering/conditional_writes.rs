@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use control_api::calls::ReportFailure;
-use control_api::failures::{FailureKind, UNSAFE_STORE_PREFIX};
+use control_api::failures::{FailureKind, UNRELIABLE_STORE_PREFIX};
 
 use crate::io::Io;
 use crate::io::objects::StoreError;
@@ -32,7 +32,7 @@ pub(super) async fn watch<I: Io>(shard: Rc<Shard<I>>) {
             let report = ReportFailure {
                 broker: shard.broker,
                 kind: FailureKind::ObjectStore,
-                text: format!("{UNSAFE_STORE_PREFIX}it {TEXT}"),
+                text: format!("{UNRELIABLE_STORE_PREFIX}it {TEXT}"),
             };
             // If the report is lost, the next one is shown.
             let _ = shard.peers.call_controller(report).await;

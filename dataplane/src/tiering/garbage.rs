@@ -21,7 +21,7 @@ const NAMES_PER_BATCH: usize = 1_000;
 /// About 15 MB.
 const NAMES_MAX: usize = 100_000;
 
-pub(super) struct Garbage<I: Io> {
+pub(crate) struct Garbage<I: Io> {
     shard: Rc<Shard<I>>,
     ownership: Rc<Ownership<I>>,
     queue: RefCell<VecDeque<Dead>>,

@@ -15,6 +15,7 @@ use control_api::tiering::{ClaimRenewal, StoreClaim};
 use futures::{TryStreamExt, stream};
 
 use super::backup::coordinator::{Coordinator, Retry, Round};
+use super::backup::decisions::Decisions;
 use super::backup::monitor;
 use super::conditional_writes;
 use super::garbage::Garbage;
@@ -71,11 +72,13 @@ fn interval_ms<I: Io>(shard: &Shard<I>) -> u64 {
     backup_ms.unwrap_or(shard.settings.tiered_snapshot_interval)
 }
 
-/// Whether another broker is in a round of the backup.
+/// Whether another broker is in a round of the backup. A fenced one cannot finish it.
 fn has_other_coordinator<I: Io>(shard: &Shard<I>) -> bool {
+    let is_live = |id| shard.with_image(|image| image.live_brokers().any(|it| it.id == id));
     shard.backup.announcement.get().is_some_and(|it| {
         it.coordinator != shard.broker
             && it.is_in_round
+            && is_live(it.coordinator)
             && shard.io.now() < it.at.after_ms(COORDINATOR_SILENCE_MS)
     })
 }
@@ -301,12 +304,12 @@ impl<I: Io> Writer<I> {
             let Some(round) = round else {
                 return anyhow::Ok((parts.store_plain().await?, None));
             };
-            let mut commits = Vec::new();
-            let inspect = |page: &_| commits.extend(round.commits(page));
+            let mut decisions = Decisions::default();
+            let inspect = |page: &_| round.note_decisions(page, &mut decisions);
             let last_page = parts
                 .store_pages_but_last(Some(round.token()), inspect)
                 .await?;
-            let catalog = Arc::new(self.backup.catalog(&round, &commits));
+            let catalog = Arc::new(self.backup.catalog(&round, &decisions));
             let snapshot = parts
                 .store_image(Some((catalog.clone(), last_page)))
                 .await?;

@@ -17,6 +17,11 @@ const READ_MS_MAX: u64 = 60_000;
 
 /// Takes the store over as `restore --from-bucket` does, but does not wait for the cluster to stop.
 pub fn take_over(cluster: &Cluster) -> (MetadataImage, Restored) {
+    let (snapshot, restored) = take_snapshot_over(cluster);
+    (snapshot.image, restored)
+}
+
+pub(super) fn take_snapshot_over(cluster: &Cluster) -> (Snapshot, Restored) {
     let (io, bucket) = (&cluster.clients, cluster.bucket.as_ref().unwrap());
     let store = bucket.access(io.clone()).store.unwrap();
     cluster.run(async {
@@ -31,8 +36,14 @@ pub fn take_over(cluster: &Cluster) -> (MetadataImage, Restored) {
             let taken = snapshot.take_over(&*store, io.random_u64(), io.wall_clock_ms());
             match taken.await {
                 Ok(restored_ms) => {
-                    let restored = Restored::new(&snapshot.image, &snapshot.offsets, restored_ms);
-                    return (snapshot.image, restored.unwrap());
+                    let ends = snapshot.backup_ends();
+                    let restored = Restored::with_backup(
+                        &snapshot.image,
+                        &snapshot.offsets,
+                        &ends,
+                        restored_ms,
+                    );
+                    return (snapshot, restored.unwrap());
                 }
                 Err(error) => assert!(error.to_string().contains("still running"), "{error}"),
             }

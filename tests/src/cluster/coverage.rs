@@ -100,10 +100,21 @@ pub enum Effect {
     /// A mirror stopped a partition, and the operator had its topic copied again.
     MirroredTopicRecopied,
     MirroredTopicPromoted,
+    /// A promoted partition had records in the destination's object store.
+    TieredCopyPromoted,
     MovedBetweenShards,
     LargestOwnerRefused,
     OldCommitRepeated,
     PackedIdEvicted,
+    BackupRestored,
+    /// The restored cluster's own backup was restored too.
+    BackupRestoredTwice,
+    /// A restored cut had left a partition behind.
+    PartitionBehindCut,
+    RestoredRecordCompared,
+    RestoredTransactionCompared,
+    /// A restore ended a transaction that was open at the cut.
+    RestoreWroteMarker,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

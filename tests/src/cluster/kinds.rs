@@ -42,9 +42,11 @@ pub enum Kind {
     ShardMoves,
     /// One principal keeps the controllers' budgets full, and idle transactional ids are packed.
     SmallBudgets,
+    /// The cluster has a continuous backup, which is restored during and after the faults.
+    Backup,
 }
 
-const NAMES: [(Kind, &str); 20] = [
+const NAMES: [(Kind, &str); 21] = [
     (Kind::Retention, "retention"),
     (Kind::Recycling, "recycling"),
     (Kind::DeleteRecords, "delete-records"),
@@ -65,6 +67,7 @@ const NAMES: [(Kind, &str); 20] = [
     (Kind::Incident, "incident"),
     (Kind::ShardMoves, "shard-moves"),
     (Kind::SmallBudgets, "small-budgets"),
+    (Kind::Backup, "backup"),
 ];
 
 /// Recycling takes megabytes of records, so fewer seeds draw it.
@@ -77,6 +80,7 @@ const TIERING_ONE_IN: u64 = 4;
 const SHARES_ONE_IN: u64 = 3;
 const INCIDENT_ONE_IN: u64 = 4;
 const SMALL_BUDGETS_ONE_IN: u64 = 4;
+const BACKUP_ONE_IN: u64 = 5;
 /// It doubles the brokers.
 const MIRROR_ONE_IN: u64 = 10;
 
@@ -143,6 +147,7 @@ impl Kinds {
             Kind::Mirror => random.below(MIRROR_ONE_IN) == 0,
             Kind::Incident => random.below(INCIDENT_ONE_IN) == 0,
             Kind::SmallBudgets => random.below(SMALL_BUDGETS_ONE_IN) == 0,
+            Kind::Backup => random.below(BACKUP_ONE_IN) == 0,
             _ => random.coin(),
         };
         Kinds::of(&self.iter().filter(is_drawn).collect::<Vec<_>>())

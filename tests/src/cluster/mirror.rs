@@ -1,6 +1,7 @@
 //! A second cluster mirrors every topic of the first, while both have faults. What must hold:
 //!
 //! 1. A mirrored record has the source's offset, key, value, headers and timestamp, and no committed record is missing.
+//!    Every partition is compared before and after its promotion. Either side may be tiered.
 //! 2. Only the mirror appends before the promotion, and it never appends afterwards.
 //! 3. No group's offset is ahead of the source's, and a partition stops only for a reason that the history gives.
 //! 4. The mirror changes nothing in the source. The source's own checks show that.
@@ -8,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use control_api::calls::{Call, FetchOffsets, ImportOffsets};
+use control_api::calls::{FetchOffsets, ImportOffsets};
 use control_api::groups::PartitionOffset;
 use control_api::ids::TopicId;
 use control_api::message::{ConfigResource, OffsetSelection};
@@ -17,23 +18,20 @@ use control_api::mirror::{
 };
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
-use wire::messages::AnyRequest;
-use wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
-use wire::{ApiKey, Array, BatchBuilder, ErrorCode, Uuid, marker};
+use wire::{BatchBuilder, ErrorCode};
 
 use super::by_id::Place;
-use super::client::{Client, answer_reader};
+use super::committed::{ask, call, read};
 use super::coverage::Effect;
 use super::kinds::{Kind, Kinds};
 use super::run::start_some;
 use super::troubles::Troubles;
 use super::workload::{Habits, Work};
 use super::{Cluster, broker, host, port};
-use crate::batches::{self, Record};
+use crate::batches::Record;
 
 const NAME: &str = "standby";
 const GROUP: &str = "mirrored";
-const FETCH_VERSION: i16 = 13;
 const PATIENCE_MS: u64 = 180_000;
 const RATE_BYTES: u64 = 200_000;
 
@@ -46,18 +44,10 @@ pub(super) struct Destination {
     commits: u64,
 }
 
-/// What a `read_committed` consumer gets.
-#[derive(Default)]
-struct Committed {
-    start: i64,
-    end: i64,
-    records: BTreeMap<i64, Record>,
-    aborted: u64,
-}
-
 impl Destination {
     pub(super) fn start(source: &Cluster, source_work: &Rc<Work>) -> Destination {
-        let cluster = source.beside(11..=13);
+        let cluster = source.beside(11..=13, source_work.habits.kinds.has(Kind::Tiering));
+        cluster.bucket.iter().for_each(|it| it.is_faulty.set(true));
         cluster.control.borrow_mut().loses_one_in = source.control.borrow().loses_one_in;
         let min = source_work.habits.in_sync_min.to_string();
         cluster.set_configs(
@@ -113,13 +103,29 @@ impl Destination {
                     .map(|it| host(it.pick(it.brokers().collect()).unwrap()));
                 source.simulation.silence_connections(&ends[0], &ends[1]);
             }
+            6..=8 if self.cluster.bucket.is_some() => self.tier_a_copy(source),
             _ => self.recopy_stopped(source),
         }
         self.commit_at_source(source);
         self.check_offsets(source, false);
     }
 
+    /// Whether or not its source is tiered.
+    fn tier_a_copy(&self, source: &Cluster) {
+        let records = &self.source_work.records;
+        let place = source.pick(records.places());
+        let place = place.filter(|it| !records.is_keyed(it));
+        if let Some(copy) = place.and_then(|it| self.copy_of(&it)) {
+            let configs = [
+                ("remote.storage.enable", "true"),
+                ("local.retention.bytes", "1"),
+            ];
+            (self.cluster).set_configs(ConfigResource::Topic(copy.id), &configs);
+        }
+    }
+
     pub(super) fn end_troubles(&mut self) {
+        (self.cluster.bucket.iter()).for_each(|it| it.is_faulty.set(false));
         self.troubles.end_all(&self.cluster);
         self.cluster.control.borrow_mut().loses_one_in = 0;
         self.resume();
@@ -132,7 +138,7 @@ impl Destination {
             places.iter().all(|place| this.has_caught_up(source, place))
         });
         for place in &places {
-            self.compare(source, place);
+            self.compare(source, place, &self.copy_of(place).unwrap());
         }
         let Some(place) = source.pick(places.clone()) else {
             return;
@@ -145,9 +151,8 @@ impl Destination {
         );
 
         self.commit_at_source(source);
-        let copies = Vec::from_iter(BTreeSet::from_iter(
-            places.iter().map(|it| self.copy_of(it).unwrap().id),
-        ));
+        let promoted = Vec::from_iter(places.iter().map(|it| self.copy_of(it).unwrap()));
+        let copies = BTreeSet::from_iter(promoted.iter().map(|it| it.id));
         self.change(MirrorChange::Drain {
             topics: None,
             ignores_groups: false,
@@ -170,12 +175,18 @@ impl Destination {
         self.check_offsets(source, true);
 
         source.pass(1_000);
+        for (place, copy) in places.iter().zip(&promoted) {
+            self.compare(source, place, copy);
+            let control = self.cluster.control.borrow();
+            let state = (control.image()).replica_state(copy.id, copy.partition as u32);
+            if state
+                .and_then(|it| it.remote)
+                .is_some_and(|it| !it.is_empty())
+            {
+                source.coverage.count(Effect::TieredCopyPromoted);
+            }
+        }
         let end = read(&self.cluster, &copy).end;
-        assert_eq!(
-            end,
-            read(source, &place).end,
-            "{place} was promoted at another offset"
-        );
         produce(source, &place).unwrap();
         source.pass(3_000);
         assert_eq!(
@@ -349,11 +360,9 @@ impl Destination {
             || records.log_start(place, |it| it.may_have_reappeared(start - 1)) == Some(true)
     }
 
-    fn compare(&self, source: &Cluster, place: &Place) {
-        let (ours, theirs) = (
-            read(&self.cluster, &self.copy_of(place).unwrap()),
-            read(source, place),
-        );
+    fn compare(&self, source: &Cluster, place: &Place, copy: &Place) {
+        let ours = read(&self.cluster, copy);
+        let theirs = read(source, place);
         assert_eq!(ours.end, theirs.end, "{place}");
         assert!(
             self.may_start_at(place, ours.start, theirs.start),
@@ -468,38 +477,6 @@ impl Destination {
     }
 }
 
-/// `None` while the controllers have no majority.
-fn call<C: Call>(cluster: &Cluster, call: C) -> Option<C::Reply> {
-    let (request, decoder) = call.prepare();
-    let response = cluster
-        .control
-        .borrow_mut()
-        .answer(request, cluster.clients.now());
-    decoder.decode(response.ok()?).ok()
-}
-
-/// Asks the leader until `request` has a result.
-fn ask<T>(
-    cluster: &Cluster,
-    place: &Place,
-    request: impl AsyncFn(&mut Client, i32) -> Option<T>,
-) -> T {
-    let (mut customer, deadline) = (
-        cluster.customer(),
-        cluster.clients.now().after_ms(PATIENCE_MS),
-    );
-    loop {
-        if let Some(result) = cluster.run(customer.ask_leader(place, async |client, leader| {
-            request(client, leader.epoch).await
-        })) {
-            return result;
-        }
-        assert!(cluster.clients.now() < deadline, "{place} is not served");
-        customer.forget(place);
-        cluster.pass(100);
-    }
-}
-
 fn produce(cluster: &Cluster, place: &Place) -> Result<i64, ErrorCode> {
     let now_ms = cluster.clients.wall_clock_ms();
     let batch = BatchBuilder::new(now_ms)
@@ -512,89 +489,4 @@ fn produce(cluster: &Cluster, place: &Place) -> Result<i64, ErrorCode> {
             _ => None,
         }
     })
-}
-
-fn read(cluster: &Cluster, place: &Place) -> Committed {
-    ask(cluster, place, async |client, epoch| {
-        let (start, end) = (
-            client.start_of(place, epoch).await?,
-            client.end_of(place, epoch).await?,
-        );
-        let (mut all, mut position) = (
-            Committed {
-                start,
-                end,
-                ..Committed::default()
-            },
-            start,
-        );
-        while position < end {
-            position = fetch(client, place, position, &mut all)
-                .await
-                .filter(|next| *next > position)?;
-        }
-        Some(all)
-    })
-}
-
-/// Returns the next offset.
-async fn fetch(
-    client: &mut Client,
-    place: &Place,
-    fetch_offset: i64,
-    all: &mut Committed,
-) -> Option<i64> {
-    let partitions = [FetchPartition {
-        partition: place.partition,
-        fetch_offset,
-        partition_max_bytes: 200_000,
-        ..Default::default()
-    }];
-    let topics = [FetchTopic {
-        topic_id: Uuid(place.id.0),
-        partitions: Array::from(&partitions),
-        ..Default::default()
-    }];
-    let request = FetchRequest {
-        max_wait_ms: 500,
-        min_bytes: 1,
-        isolation_level: 1,
-        topics: Array::from(&topics),
-        ..Default::default()
-    };
-    let answer = client
-        .exchange(AnyRequest::Fetch(request), FETCH_VERSION)
-        .await?;
-    let response = FetchResponse::decode(
-        &mut answer_reader(&answer, ApiKey::Fetch, FETCH_VERSION),
-        FETCH_VERSION,
-    )
-    .unwrap();
-    let data = response.responses.iter().next()?.partitions.iter().next()?;
-    let mut aborted = Vec::from_iter(
-        data.aborted_transactions
-            .iter()
-            .flatten()
-            .map(|it| (it.producer_id, it.first_offset)),
-    );
-    let mut next = None;
-    for batch in data.records?.batches().map_while(Result::ok) {
-        let header = &batch.header;
-        let covers = |(producer, first): &(i64, i64)| {
-            *producer == header.producer_id && *first <= header.last_offset()
-        };
-        if header.attributes.is_control() {
-            let is_abort = marker::decode(&batch.records.to_vec()).is_some_and(|it| !it.commit);
-            aborted.retain(|it| !(is_abort && covers(it)));
-        } else if header.attributes.is_transactional() && aborted.iter().any(covers) {
-            all.aborted += 1;
-        } else {
-            let records = batches::decode(&batch)
-                .into_iter()
-                .filter(|it| it.offset >= fetch_offset);
-            all.records.extend(records.map(|it| (it.offset, it)));
-        }
-        next = Some(header.last_offset() + 1);
-    }
-    next
 }

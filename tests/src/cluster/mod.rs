@@ -7,6 +7,7 @@
 //!     ├── transactional/  transactional producers, zombies and `read_committed` consumers
 //!     ├── share/       the members of a share group
 //!     ├── mirror.rs    a second cluster that mirrors this one
+//!     ├── backup.rs    restores copies of the bucket, and checks the reported recovery point
 //!     ├── troubles.rs  crashes, lost power and disks, cuts, stops, clocks
 //!     │     └── scenarios.rs, damage.rs  unclean elections, restored disks, flipped bits, missing files (kinds.rs says which)
 //!     ├── balancing.rs  decommissions and dead brokers, and what must hold of the balancer
@@ -21,12 +22,14 @@
 
 #![allow(clippy::unwrap_used, reason = "what is unexpected here fails the test")]
 
+pub mod backup;
 mod balancing;
 pub mod broker;
 pub mod bucket_restore;
 pub mod by_id;
 pub mod checks;
 pub mod client;
+pub mod committed;
 pub mod control;
 pub mod coverage;
 pub mod customer;
@@ -161,10 +164,12 @@ impl Cluster {
     }
 
     /// Another cluster of the same shape in the same world. Its brokers have these ids.
-    fn beside(&self, brokers: RangeInclusive<i32>) -> Cluster {
+    fn beside(&self, brokers: RangeInclusive<i32>, has_store: bool) -> Cluster {
         let control = Rc::new(RefCell::new(ControlPlane::named("second", Level::NEWEST)));
         start_controllers(&self.simulation.boot("second controllers"), &control);
+        let bucket = || Bucket::new(self.clients.clone(), control.clone());
         let mut cluster = Cluster {
+            bucket: has_store.then(bucket),
             simulation: self.simulation.borrowed(),
             control,
             clients: self.clients.clone(),
@@ -172,7 +177,6 @@ impl Cluster {
             logs_may_fail: true,
             replaced_with_failed_logs: Vec::new(),
             coverage: Coverage::default(),
-            bucket: None,
             brokers,
             running: BTreeMap::new(),
             ..*self

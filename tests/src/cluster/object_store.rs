@@ -10,7 +10,7 @@ use dataplane::io::objects::{Cause, Encode, ObjectStore, StoreError, StoreFuture
 use dataplane::io::{Buffer, Instant, Io, Slice};
 use dataplane::log::remote::tier::{ObjectSizes, StoreAccess};
 
-use super::checks::tiers;
+use super::checks::{backup_objects, tiers};
 use super::control::ControlPlane;
 use super::coverage::{Coverage, Effect};
 use crate::sim::SimIo;
@@ -54,9 +54,30 @@ struct Connection {
     bucket: Rc<Bucket>,
 }
 
-/// Whether it is neither the owner, nor a claim, nor a part of a snapshot.
+/// Whether it belongs to a remote tier.
 pub fn is_of_partition(name: &str) -> bool {
-    name != "owner" && !name.contains("/claims/") && !name.contains("/snapshots/")
+    let is_metadata = name == "owner" || name.contains("/claims/") || name.contains("/snapshots/");
+    !is_metadata && !is_of_backup(name)
+}
+
+pub fn is_of_backup(name: &str) -> bool {
+    name.contains("/backup/")
+}
+
+/// The last parts of the names directly below a directory.
+pub(super) fn list(objects: &Objects, directory: &str) -> Vec<String> {
+    let prefix = format!("{directory}/");
+    let below = objects.keys().filter_map(|it| it.strip_prefix(&prefix));
+    let parts = below.filter_map(|rest| rest.split('/').next());
+    let mut names = Vec::from_iter(parts.map(str::to_owned));
+    names.dedup();
+    names
+}
+
+pub(super) fn slice_of(bytes: &[u8]) -> Slice {
+    let mut buffer = Buffer::allocate(bytes.len()).unwrap();
+    buffer.extend_from_slice(bytes);
+    buffer.slice(0..bytes.len())
 }
 
 impl Bucket {
@@ -189,30 +210,25 @@ impl ObjectStore for Connection {
             if name.ends_with(".data") {
                 bucket.coverage.count(Effect::ObjectRead);
             }
-            let mut buffer = Buffer::allocate(bytes.len()).unwrap();
-            buffer.extend_from_slice(&bytes);
-            Ok(buffer.slice(0..bytes.len()))
+            Ok(slice_of(&bytes))
         })
     }
 
     fn list(&self, directory: String) -> StoreFuture<Vec<String>> {
-        self.request(move |bucket| {
-            let (objects, prefix) = (bucket.objects.borrow(), format!("{directory}/"));
-            let below = objects.keys().filter_map(|it| it.strip_prefix(&prefix));
-            let parts = below.filter_map(|rest| rest.split('/').next());
-            let mut names = Vec::from_iter(parts.map(str::to_owned));
-            names.dedup();
-            Ok(names)
-        })
+        self.request(move |bucket| Ok(list(&bucket.objects.borrow(), &directory)))
     }
 
     fn delete(&self, names: Vec<String>) -> StoreFuture<()> {
         self.request(move |bucket| {
             let mut objects = bucket.objects.borrow_mut();
             let may_be_live = names.iter().any(|name| is_of_partition(name));
+            let is_backup_affected = names.iter().any(|name| is_of_backup(name));
             for name in names {
                 let deleted = objects.remove(&name).is_some();
                 bucket.coverage.add(Effect::ObjectDeleted, deleted.into());
+            }
+            if is_backup_affected {
+                backup_objects::check_complete(&objects);
             }
             let restorable = tiers::newest_snapshot(&objects);
             if may_be_live {

@@ -8,6 +8,7 @@ use control_api::message::ConfigResource;
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
 
+use super::backup::{self, Backup};
 use super::balancing::{self, MoveChecks};
 use super::broker::{JournalOptions, OLD_BUFFERS, TAIL_BUFFERS};
 use super::bucket_restore;
@@ -15,7 +16,7 @@ use super::by_id::Place;
 use super::checks::deleted::Deleted;
 use super::checks::elections::Elections;
 use super::checks::service::Service;
-use super::checks::{compaction, replicas, stable, tiers};
+use super::checks::{backup_objects, compaction, replicas, stable, tiers};
 use super::control::ControlPlane;
 use super::coverage::{Coverage, Effect};
 use super::full_disk;
@@ -110,7 +111,8 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     if kinds.has(Kind::SmallBudgets) {
         control.shrink_budgets();
     }
-    let mut cluster = Cluster::with_store(control, options, (brokers, shards), journal, is_tiered);
+    let has_store = is_tiered || kinds.has(Kind::Backup);
+    let mut cluster = Cluster::with_store(control, options, (brokers, shards), journal, has_store);
     cluster.bucket.iter().for_each(|it| it.is_faulty.set(true));
     cluster.control.borrow_mut().loses_one_in = LOSES_ONE_IN;
     if cluster.clients.random_u64().is_multiple_of(2) {
@@ -157,6 +159,8 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     if kinds.has(Kind::SmallBudgets) {
         small_budgets::start(&cluster, &work, kinds.has(Kind::Transactions));
     }
+    let start_backup = || Backup::start(&cluster, &work);
+    let mut backup = kinds.has(Kind::Backup).then(start_backup);
     if kinds.has(Kind::Recycling) {
         cluster.pass(RECYCLING_WARM_UP_MS);
     }
@@ -184,6 +188,7 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
         if is_tiered && !kinds.has(Kind::MissingFile) {
             tiers::check_local_starts(&cluster);
         }
+        backup.iter_mut().for_each(|it| it.step(&cluster));
         troubles.end_due(&cluster);
         start_some(&mut cluster, 2);
         if let Length::Minutes(_) = length
@@ -202,6 +207,7 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     troubles.end_all(&cluster);
     mirror.iter_mut().for_each(Destination::end_troubles);
     recover(&mut cluster, &work, &mut troubles);
+    backup.iter_mut().for_each(|it| it.finish(&cluster));
     mirror.iter_mut().for_each(|it| it.finish(&cluster));
     cluster
         .brokers()
@@ -217,6 +223,9 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
         full_disk::check(&cluster, full_disk::Fault::draw(&cluster));
     } else if is_tiered {
         bucket_restore::check(&mut cluster);
+    } else if backup.is_some() {
+        backup::set_interval(&cluster, 0);
+        backup_objects::check_deleted(&cluster);
     }
     Outcome {
         trace_hash: cluster.simulation.trace_hash(),

@@ -4,6 +4,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test's helpers fail with the test")]
 
+#[path = "cluster_simulated/backup.rs"]
+mod backup;
 #[path = "cluster_simulated/bad_disk.rs"]
 mod bad_disk;
 #[path = "cluster_simulated/bit_rot.rs"]

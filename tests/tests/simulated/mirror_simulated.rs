@@ -29,3 +29,11 @@ fn a_history_skips_aborted_records_and_promotes_and_repeats_exactly() {
     }
     assert_eq!(outcome, run_with(1, LENGTH, 3, kinds));
 }
+
+#[test]
+fn a_promoted_copy_has_the_records_of_its_source_when_both_are_tiered() {
+    let counts = run_with(1, LENGTH, 3, MIRROR.with(Kind::Tiering))
+        .coverage
+        .counts();
+    assert!(counts.contains_key(&Effect::TieredCopyPromoted));
+}

@@ -10,16 +10,16 @@ use control_api::calls::AlterConfigs;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource};
-use control_api::offsets_export::ExtraEntry;
 use control_api::share::PartitionId;
 use control_api::tiering::OffsetPage;
-use control_api::transactions::is_after;
 use futures::future::{Either, join_all, select};
 
 use super::cut::{self, Cut};
+use super::decisions::Decisions;
+use super::lost::{is_lost, read_patiently};
 use super::sweep::Sweep;
 use super::{monitor, plan};
-use crate::io::objects::{Cause, StoreError};
+use crate::io::objects::StoreError;
 use crate::io::{Instant, Io};
 use crate::log::remote::snapshot::{SnapshotId, StoredImage};
 use crate::messages::backup::{BackupRequest, Copied, CopyRequest, CopyTask, Obstacle};
@@ -38,10 +38,10 @@ const PATIENCE_MS: u64 = 30_000;
 const COPY_MS_MAX: u64 = 900_000;
 const ANNOUNCE_MS: u64 = 5_000;
 /// Keeps a request and its response within a frame.
-const TASKS_PER_CALL_MAX: usize = 5_000;
+const CALL_BYTES_MAX: usize = 4 << 20;
 
 /// Its state is lost with its broker. A successor starts from the newest snapshot.
-pub(in crate::tiering) struct Coordinator<I: Io> {
+pub(crate) struct Coordinator<I: Io> {
     shard: Rc<Shard<I>>,
     garbage: Rc<Garbage<I>>,
     sweep: Sweep,
@@ -51,56 +51,49 @@ pub(in crate::tiering) struct Coordinator<I: Io> {
     recovery_point_ms: i64,
     /// Its cut is the parent's, and its entries have what was uploaded since.
     working: Catalog,
-    /// Objects that are dead once `working` is stored.
-    replaced: Vec<String>,
-    /// Since when the round has made no progress.
-    stalled_since: Option<Instant>,
+    /// For each entry of `working` that differs from the parent's.
+    changes: BTreeMap<PartitionId, Change>,
+    /// Since when each partition has missed every cut.
+    stalled_since: BTreeMap<PartitionId, Instant>,
     hold_ms: u64,
 }
 
+struct Change {
+    stored: Entry,
+    /// Objects that are dead once the working entry is stored.
+    replaced: Vec<String>,
+}
+
 /// A cut whose records are stored, or that leaves some partitions behind.
-pub(in crate::tiering) struct Round {
+pub(crate) struct Round {
     cut: Cut,
     sequence: u64,
     behind: BTreeMap<PartitionId, Option<Obstacle>>,
 }
 
 impl Round {
-    pub(in crate::tiering) fn token(&self) -> u64 {
+    pub(crate) fn token(&self) -> u64 {
         self.cut.token
     }
 
-    pub(in crate::tiering) fn taken_ms(&self) -> i64 {
+    pub(crate) fn taken_ms(&self) -> i64 {
         self.cut.taken_ms
     }
 
-    pub(in crate::tiering) fn image(&self) -> Arc<MetadataImage> {
+    pub(crate) fn image(&self) -> Arc<MetadataImage> {
         self.cut.image.clone()
     }
 
-    /// The open transactions of the samples that this page shows as committed.
-    pub(in crate::tiering) fn commits(&self, page: &OffsetPage) -> Vec<(PartitionId, i64)> {
-        let entries = page.0.iter().flat_map(|(_, entries)| entries);
-        let commits = entries.filter_map(|entry| {
-            let ExtraEntry::Commit {
-                partition,
-                producer_id,
-                number,
-            } = ExtraEntry::decode(entry)?
-            else {
-                return None;
-            };
-            let mut open = self.cut.samples.get(&partition)?.open.iter();
-            let last_number = open.find(|it| it.id == producer_id)?.last_number;
-            let lacks_marker = last_number.is_none_or(|last| is_after(number, last));
-            lacks_marker.then_some((partition, producer_id))
-        });
-        commits.collect()
+    /// Adds what this page says about the open transactions of the samples.
+    pub(crate) fn note_decisions(&self, page: &OffsetPage, decisions: &mut Decisions) {
+        for entry in page.0.iter().flat_map(|(_, entries)| entries) {
+            decisions.note(&self.cut.samples, entry);
+        }
     }
 }
 
 impl<I: Io> Coordinator<I> {
-    pub(in crate::tiering) fn new(shard: Rc<Shard<I>>, garbage: Rc<Garbage<I>>) -> Self {
+    pub(crate) fn new(shard: Rc<Shard<I>>, garbage: Rc<Garbage<I>>) -> Self {
         Coordinator {
             shard,
             garbage,
@@ -108,14 +101,14 @@ impl<I: Io> Coordinator<I> {
             parent: None,
             recovery_point_ms: 0,
             working: Catalog::default(),
-            replaced: Vec::new(),
-            stalled_since: None,
+            changes: BTreeMap::new(),
+            stalled_since: BTreeMap::new(),
             hold_ms: HOLD_MS_MIN,
         }
     }
 
     /// Loads the catalog of the newest snapshot, unless this coordinator has stored that.
-    pub(in crate::tiering) async fn continue_from(
+    pub(crate) async fn continue_from(
         &mut self,
         newest: Option<SnapshotId>,
     ) -> Result<(), StoreError> {
@@ -127,7 +120,6 @@ impl<I: Io> Coordinator<I> {
             None => Catalog::default(),
         };
         self.adopt(newest, catalog);
-        self.replaced.clear();
         Ok(())
     }
 
@@ -136,14 +128,16 @@ impl<I: Io> Coordinator<I> {
             .shard
             .with_image(|image| snapshot.part_name(&image.cluster_id, 0));
         let store = &self.shard.partitions.remote.store;
-        let loaded = store.get(name, None, |bytes| {
-            match StoredImage::decode(&bytes)?.backup {
-                Some(parts) => Catalog::decode(&parts.catalog),
-                None => Ok(Catalog::default()),
-            }
-        });
-        match loaded.await {
-            Err(error) if matches!(error.cause, Cause::NotFound | Cause::Corrupt) => {
+        let load = || {
+            store.get(name.clone(), None, |bytes| {
+                match StoredImage::decode(&bytes)?.backup {
+                    Some(parts) => Catalog::decode(&parts.catalog),
+                    None => Ok(Catalog::default()),
+                }
+            })
+        };
+        match read_patiently(load).await {
+            Err(error) if is_lost(&error) => {
                 tracing::error!(%error, "the catalog of the backup is lost; copying every partition again");
                 Ok(Catalog::default())
             }
@@ -155,15 +149,12 @@ impl<I: Io> Coordinator<I> {
         self.parent = snapshot;
         self.recovery_point_ms = catalog.recovery_point_ms();
         self.working = catalog;
-        self.stalled_since = None;
+        self.changes.clear();
+        self.stalled_since.clear();
     }
 
     /// After an error, the next call keeps what was uploaded.
-    pub(in crate::tiering) async fn run_round(
-        &mut self,
-        sequence: u64,
-        interval_ms: u64,
-    ) -> Result<Round> {
+    pub(crate) async fn run_round(&mut self, sequence: u64, interval_ms: u64) -> Result<Round> {
         let shard = self.shard.clone();
         let started = shard.io.now();
         let brokers = cut::announce(&shard, self.recovery_point_ms, true).await;
@@ -186,6 +177,8 @@ impl<I: Io> Coordinator<I> {
             round
                 .behind
                 .retain(|key, _| !self.has_reached(&round.cut, key));
+            self.stalled_since
+                .retain(|key, _| round.behind.contains_key(key));
             let is_copying = has_advanced && round.behind.values().any(may_advance);
             // The first copy of a large cluster is stored in steps, so that a restart keeps it.
             let is_step_over =
@@ -196,7 +189,6 @@ impl<I: Io> Coordinator<I> {
             if !is_copying {
                 return self.conclude(round);
             }
-            self.stalled_since = None;
             ensure!(!shard.stopping.get(), "the broker is stopping");
         }
     }
@@ -205,22 +197,41 @@ impl<I: Io> Coordinator<I> {
     fn conclude(&mut self, round: Round) -> Result<Round> {
         let mut obstacles = round.behind.values().flatten();
         if let Some(error) = obstacles.find(|it| matches!(it, Obstacle::Store(_))) {
-            self.stalled_since = None;
             bail!("{error}");
         }
-        let was_current = |key: &PartitionId| {
-            let entry = self.working.partitions.get(key);
-            entry.is_some_and(|it| it.as_of == self.working.cut || it.as_of == CutId::default())
-        };
         let now = self.shard.io.now();
-        let newly_behind = round.behind.iter().find(|(key, _)| was_current(key));
-        match newly_behind {
-            Some((key, obstacle))
-                if now < self.stalled_since.get_or_insert(now).after_ms(PATIENCE_MS) =>
-            {
-                Err(Retry(monitor::describe(&round.cut.image, *key, obstacle.as_ref())).into())
+        let mut awaited = None;
+        for (key, obstacle) in &round.behind {
+            let stored = self.changes.get(key).map(|it| &it.stored);
+            let was_current = (stored.or(self.working.partitions.get(key)))
+                .is_some_and(|it| it.as_of == self.working.cut);
+            let since = *self.stalled_since.entry(*key).or_insert(now);
+            if was_current && now < since.after_ms(PATIENCE_MS) && awaited.is_none() {
+                awaited = Some(monitor::describe(&round.cut.image, *key, obstacle.as_ref()));
             }
-            _ => Ok(round),
+        }
+        if let Some(reason) = awaited {
+            return Err(Retry(reason).into());
+        }
+        round
+            .behind
+            .keys()
+            .for_each(|key| self.revert_if_worse(key));
+        Ok(round)
+    }
+
+    /// Gives up the uploads for a partition that stays behind, if they would cost it its last cut.
+    fn revert_if_worse(&mut self, key: &PartitionId) {
+        let known = self
+            .changes
+            .get(key)
+            .zip(self.working.partitions.get_mut(key));
+        if let Some((change, entry)) = known
+            && change.stored.as_of.taken_ms > 0
+            && !plan::still_restores(entry, &change.stored)
+        {
+            *entry = change.stored.clone();
+            self.changes.remove(key);
         }
     }
 
@@ -299,7 +310,7 @@ impl<I: Io> Coordinator<I> {
                 let request = BackupRequest::Copy(CopyRequest {
                     sequence,
                     interval_ms,
-                    tasks: tasks.split_off(tasks.len().saturating_sub(TASKS_PER_CALL_MAX)),
+                    tasks: take_call(&mut tasks),
                 });
                 let deadline = shard.io.now().after_ms(COPY_MS_MAX);
                 match cut::ask(shard, broker, &request, deadline).await {
@@ -331,53 +342,48 @@ impl<I: Io> Coordinator<I> {
             let base_end = |it: &Entry| it.copy.base.map(|base| base.manifest.all.end);
             has_advanced |= copied.entry.copy.end != entry.copy.end
                 || base_end(&copied.entry) > base_end(entry);
-            *entry = copied.entry;
-            self.replaced.extend(copied.garbage);
+            let stored = std::mem::replace(entry, copied.entry);
+            let change = self.changes.entry(copied.partition).or_insert(Change {
+                stored,
+                replaced: Vec::new(),
+            });
+            change.replaced.extend(copied.garbage);
             round.behind.insert(copied.partition, copied.obstacle);
         }
         Ok(has_advanced)
     }
 
-    /// `commits` are from [`Round::commits`], for all pages.
-    pub(in crate::tiering) fn catalog(
-        &self,
-        round: &Round,
-        commits: &[(PartitionId, i64)],
-    ) -> Catalog {
+    /// `decisions` are those of all pages.
+    pub(crate) fn catalog(&self, round: &Round, decisions: &Decisions) -> Catalog {
         let mut catalog = self.working.clone();
         catalog.cut = CutId {
             sequence: round.sequence,
             taken_ms: round.cut.taken_ms,
         };
         for (key, entry) in &mut catalog.partitions {
+            let is_worse = |it: &Change| !plan::still_restores(entry, &it.stored);
             if !round.behind.contains_key(key) {
                 entry.as_of = catalog.cut;
-                entry.commits.clear();
-            } else if entry.as_of == CutId::default() {
-                // It no longer holds up a round, and the recovery point stays unknown.
-                entry.as_of.sequence = 1;
-            }
-        }
-        for (key, producer_id) in commits
-            .iter()
-            .filter(|it| !round.behind.contains_key(&it.0))
-        {
-            if let Some(entry) = catalog.partitions.get_mut(key) {
-                entry.commits.push(*producer_id);
+                entry.commits = decisions.commits(*key).collect();
+            } else if self.changes.get(key).is_some_and(is_worse) {
+                // The recovery point is unknown until it reaches a cut.
+                entry.as_of = CutId::default();
             }
         }
         catalog
     }
 
     /// The store has this snapshot as its newest.
-    pub(in crate::tiering) async fn note_stored(
+    pub(crate) async fn note_stored(
         &mut self,
         snapshot: SnapshotId,
         round: Round,
         catalog: Catalog,
     ) {
+        let changes = std::mem::take(&mut self.changes).into_values();
+        self.garbage
+            .add(changes.flat_map(|it| it.replaced).collect());
         self.adopt(Some(snapshot), catalog);
-        self.garbage.add(std::mem::take(&mut self.replaced));
         cut::announce(&self.shard, self.recovery_point_ms, false).await;
         if let Some((key, obstacle)) = round.behind.first_key_value() {
             let first = monitor::describe(&round.cut.image, *key, obstacle.as_ref());
@@ -393,9 +399,8 @@ impl<I: Io> Coordinator<I> {
     }
 
     /// The store's newest snapshot has no backup, so the objects of an earlier one are dead.
-    pub(in crate::tiering) async fn note_stored_without_backup(&mut self, snapshot: SnapshotId) {
+    pub(crate) async fn note_stored_without_backup(&mut self, snapshot: SnapshotId) {
         self.adopt(Some(snapshot), Catalog::default());
-        self.replaced.clear();
         let sequence = snapshot.id.sequence;
         (self.sweep)
             .run_if_due(&self.shard, &self.garbage, &self.working, sequence)
@@ -431,6 +436,18 @@ impl<I: Io> Coordinator<I> {
     }
 }
 
+/// Removes as many tasks as one call holds, and at least one.
+fn take_call(tasks: &mut Vec<CopyTask>) -> Vec<CopyTask> {
+    let mut bytes = 0;
+    let fitting = tasks.iter().rev().take_while(|task| {
+        let pieces = task.entry.copies().map(|it| size_of_val(&it.pieces[..]));
+        bytes += size_of::<CopyTask>() + size_of_val(&task.sample.open[..]) + pieces.sum::<usize>();
+        bytes <= CALL_BYTES_MAX
+    });
+    let count = fitting.count().max(1);
+    tasks.split_off(tasks.len().saturating_sub(count))
+}
+
 /// Whether another pass may bring a partition nearer to the same cut.
 fn may_advance(obstacle: &Option<Obstacle>) -> bool {
     matches!(obstacle, None | Some(Obstacle::Uncommitted))
@@ -439,8 +456,8 @@ fn may_advance(obstacle: &Option<Obstacle>) -> bool {
 /// A round that is taken again soon, because a partition was briefly unavailable.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(in crate::tiering) struct Retry(String);
+pub(crate) struct Retry(String);
 
 impl Retry {
-    pub(in crate::tiering) const PAUSE_MS: u64 = 1_000;
+    pub(crate) const PAUSE_MS: u64 = 1_000;
 }

@@ -9,9 +9,10 @@ use control_api::share::PartitionId;
 use control_api::tiering::RemoteLog;
 use futures::{StreamExt, stream};
 
+use super::lost::{is_lost, read_patiently};
 use super::plan::{self, LEVEL_MAX, Merge};
 use super::shared::SharedWriter;
-use crate::io::objects::{Cause, StoreError};
+use crate::io::objects::StoreError;
 use crate::io::{Instant, Io};
 use crate::log::remote::editor::ManifestEditor;
 use crate::log::remote::expiry::Expiry;
@@ -334,8 +335,9 @@ impl<I: Io> Copier<'_, I> {
             .unwrap_or_else(|| self.new_base(self.sample.partition));
         base.start = start;
         let directory = self.pass.names.base(base.generation, self.sample.partition);
-        let mut editor = match ManifestEditor::open(tier, &directory, &base).await {
-            Err(error) if matches!(error.cause, Cause::NotFound | Cause::Corrupt) => {
+        let open = || ManifestEditor::open(tier, &directory, &base);
+        let mut editor = match read_patiently(open).await {
+            Err(error) if is_lost(&error) => {
                 tracing::error!(partition = %self.partition.identity(), %error, "a manifest of the backup is lost; copying the log again");
                 *copy = LogCopy::default();
                 return Err(Obstacle::Outdated);

@@ -18,7 +18,8 @@ use futures::{StreamExt, stream};
 use wire::marker::{self, TransactionMarker};
 use wire::{Batch, BatchHeader, Records, stamp_offset_and_epoch};
 
-use crate::io::objects::{Cause, StoreError};
+use super::lost::{is_lost, read_patiently};
+use crate::io::objects::StoreError;
 use crate::io::{Io, Slice};
 use crate::log::remote::reader::RemoteReader;
 use crate::log::{AppendError, Offset, filler_with_sequence, trim_filler};
@@ -92,7 +93,7 @@ pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>) {
         let changed = loads.changed.changed_since(seen);
         match sequence {
             Some(_) => {
-                drop(select::until(&shard.io, shard.io.now().after_ms(RETRY_MS), changed).await)
+                select::until(&shard.io, shard.io.now().after_ms(RETRY_MS), changed).await;
             }
             None => changed.await,
         }
@@ -231,7 +232,7 @@ impl<I: Io> Load<'_, I> {
             self.load_base(base, entry.start).await?;
         }
         let pieces = copy.pieces.iter().filter(|it| it.end > log.log_end().0);
-        let pieces = stream::iter(pieces).map(|it| self.read_piece(it));
+        let pieces = stream::iter(pieces).map(|it| read_patiently(|| self.read_piece(it)));
         let mut pieces = pin!(pieces.buffered(PIECES_IN_FLIGHT));
         while let Some(batches) = pieces.next().await {
             if let Some(batches) = self.unless_lost(batches).await? {
@@ -260,14 +261,15 @@ impl<I: Io> Load<'_, I> {
         let end = Offset(base.manifest.all.end);
         let mut from = self.partition.log_end().max(Offset(start));
         while from < end {
-            from = match self.unless_lost(reader.load(from, end).await).await? {
+            let loaded = read_patiently(|| reader.load(from, end)).await;
+            from = match self.unless_lost(loaded).await? {
                 Some(Some(batches)) => {
                     self.append_all(&batches, start).await?;
                     self.partition.log_end()
                 }
                 Some(None) => end,
                 None => self
-                    .unless_lost(reader.object_end(from).await)
+                    .unless_lost(read_patiently(|| reader.object_end(from)).await)
                     .await?
                     .unwrap_or(end),
             };
@@ -295,7 +297,7 @@ impl<I: Io> Load<'_, I> {
     /// `None` for an object that is missing or corrupt. The partition then gets a gap.
     async fn unless_lost<T>(&self, read: Result<T, StoreError>) -> Result<Option<T>> {
         let error = match read {
-            Err(error) if matches!(error.cause, Cause::NotFound | Cause::Corrupt) => error,
+            Err(error) if is_lost(&error) => error,
             read => return Ok(Some(read?)),
         };
         // An unmounted directory lacks every object.
@@ -338,6 +340,10 @@ impl<I: Io> Load<'_, I> {
         let first = Offset(offset.min(start));
         if partition.log_end() < first {
             ensure!(self.is_elected(), "another replica was elected");
+            // The remote tier has the producers of the earlier batches.
+            if partition.tiering().remote().is_some() {
+                (partition.log().tiered_producers().mark_lacking_producers()).await?;
+            }
             partition.follower().begin_at(first).await?;
         }
         while partition.log_end().0 < offset {

@@ -5,13 +5,16 @@
 //! cut.rs          takes a consistent cut      copier.rs  uploads a shard's records
 //! sweep.rs        finds dead objects          shared.rs  objects with pieces of many partitions
 //! monitor.rs      metrics and `status`        plan.rs    what a partition needs
-//!                                             loader.rs  fills the logs of a restored cluster
+//! decisions.rs    outcomes of transactions    loader.rs  fills the logs of a restored cluster
+//! lost.rs         confirms a lost object
 //! ```
 
 pub(super) mod coordinator;
 mod copier;
 mod cut;
+pub(super) mod decisions;
 mod loader;
+mod lost;
 pub(super) mod monitor;
 mod plan;
 mod shared;

@@ -102,7 +102,7 @@ pub(super) async fn report<I: Io>(shard: &Shard<I>, text: &str) {
 }
 
 /// For `status`, after several rounds in a row have failed.
-pub(in crate::tiering) async fn report_failure<I: Io>(shard: &Shard<I>, error: &str) {
+pub(crate) async fn report_failure<I: Io>(shard: &Shard<I>, error: &str) {
     send(shard, format!("{BACKUP_PREFIX}failed: {error}")).await;
 }
 

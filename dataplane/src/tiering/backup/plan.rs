@@ -52,6 +52,15 @@ pub(super) fn has_reached(entry: &Entry, sample: &Sample) -> bool {
             || copy.last_epoch == sample.last_epoch && copy.superseding_end <= sample.stable_end)
 }
 
+/// Whether an entry that is between two cuts still has everything that `stored` restores.
+pub(super) fn still_restores(entry: &Entry, stored: &Entry) -> bool {
+    // Compaction may have removed records in favour of ones that a restore lacks or aborts.
+    entry.copy.superseding_end <= stored.copy.superseding_end
+        && entry.copy.end >= stored.copy.end
+        && entry.as_of == stored.as_of
+        && entry.commits == stored.commits
+}
+
 /// Whether a copy that has reached the cut can be made smaller.
 pub(super) fn needs_upkeep(entry: &Entry, sample: &Sample, sequence: u64, now_ms: i64) -> bool {
     entry.rewrite.is_some()

@@ -8,7 +8,7 @@ use crate::cluster::coverage::Effect;
 const RECORD_OVERHEAD_BYTES: u64 = 80;
 
 /// What may have been deleted from one partition, and what must have been.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct LogStart {
     retention_bytes: Option<u64>,
     retention_ms: Option<i64>,

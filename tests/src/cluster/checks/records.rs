@@ -25,7 +25,7 @@ use crate::cluster::keyed::Label;
 use crate::cluster::transactional::{is_marker, is_transactional};
 
 /// What clients were told, by topic. One that is to be deleted goes before anybody is asked to.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Records {
     topics: RefCell<BTreeMap<TopicId, Topic>>,
     /// Names that topics have ever had.
@@ -38,6 +38,7 @@ pub struct Records {
     pub coverage: Coverage,
 }
 
+#[derive(Clone)]
 struct Topic {
     name: Rc<str>,
     /// None had its name before.
@@ -45,7 +46,7 @@ struct Topic {
     partitions: Vec<Partition>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Partition {
     /// What there is, by offset.
     known: BTreeMap<i64, Known>,
@@ -59,6 +60,7 @@ struct Partition {
     table: Option<Table>,
 }
 
+#[derive(Clone)]
 struct Known {
     value: Vec<u8>,
     is_acknowledged: bool,
@@ -171,6 +173,10 @@ impl Records {
             .set(self.clock_ahead_ms.get().max(ahead_ms));
         self.clock_behind_ms
             .set(self.clock_behind_ms.get().max(-ahead_ms));
+    }
+
+    pub fn clock_ahead_ms(&self) -> i64 {
+        self.clock_ahead_ms.get()
     }
 
     /// The furthest that a broker's clock can have jumped.
@@ -373,6 +379,40 @@ impl Records {
     /// What a partition holds from its log start on, up to where it was known to go at least.
     pub fn check_all(&self, place: &Place, start: i64, found: &[Produced]) {
         self.with(place, |partition| partition.check_all(place, start, found));
+    }
+
+    /// `found` is what a restore has of these offsets. It forgets the later ones, so use a clone.
+    pub fn check_restored(
+        &self,
+        place: &Place,
+        offsets: Range<i64>,
+        found: &[Produced],
+        now_ms: i64,
+    ) {
+        self.check_log_start(place, offsets.start, now_ms);
+        let now_ms = now_ms + self.clock_spread_ms();
+        self.with(place, |partition| {
+            for Produced { offset, value, .. } in found {
+                let known = partition.known.get(offset);
+                assert!(
+                    known.is_none_or(|known| known.value == *value),
+                    "{place}@{offset} is another record after the restore"
+                );
+            }
+            partition.check_all(place, offsets.start, found);
+            let Some(table) = &mut partition.table else {
+                let is_whole = found.iter().map(|it| it.offset).eq(offsets.clone());
+                return assert!(
+                    is_whole,
+                    "the restore lacks records of {place} in {offsets:?}"
+                );
+            };
+            table.truncate(offsets.end);
+            let keyed = found.iter().filter(|it| !is_transactional(&it.value));
+            let checked = table.check_replay(offsets.clone(), &Vec::from_iter(keyed.cloned()));
+            let checked = checked.and_then(|()| table.check_gaps(offsets, found, now_ms));
+            assert_eq!(checked, Ok(()), "{place} after the restore");
+        });
     }
 
     /// Unless it was said before everything was given up.

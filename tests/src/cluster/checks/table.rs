@@ -11,6 +11,7 @@ use control_api::image::TopicRecord;
 use crate::cluster::client::Produced;
 use crate::cluster::keyed::Label;
 
+#[derive(Clone)]
 pub struct Table {
     /// What `cleanup.policy` has ever included.
     may_compact: bool,
@@ -25,6 +26,7 @@ pub struct Table {
     has_forgotten: bool,
 }
 
+#[derive(Clone)]
 struct Entry {
     label: Label,
     created_ms: Option<i64>,
@@ -91,6 +93,17 @@ impl Table {
         self.entries.clear();
         self.newest.clear();
         self.has_forgotten = true;
+    }
+
+    /// Forgets the records from this offset on.
+    pub fn truncate(&mut self, end: i64) {
+        self.entries.split_off(&end);
+        let keys = self
+            .entries
+            .iter()
+            .map(|(offset, it)| (it.label.key, *offset));
+        self.newest.clear();
+        self.newest.extend(keys);
     }
 
     /// Whether compaction may have removed the record at this offset, by a clock that shows at most `now_ms`.

@@ -11,7 +11,7 @@ use controlplane::command::MetaCommand;
 use controlplane::meta::MetaState;
 use dataplane::io::Io;
 
-use crate::cluster::object_store::{Objects, is_of_partition};
+use crate::cluster::object_store::{Objects, is_of_backup, is_of_partition};
 use crate::cluster::{Cluster, stored};
 
 /// Simulated time within which the store must be clean.
@@ -58,7 +58,7 @@ fn remote_tiers(image: &MetadataImage) -> impl Iterator<Item = (u32, RemoteLog)>
 pub fn newest_snapshot(objects: &Objects) -> Option<MetadataImage> {
     let (name, claim) = objects
         .iter()
-        .rfind(|(name, _)| name.contains("/claims/"))?;
+        .rfind(|(name, _)| name.contains("/claims/") && !name.ends_with("/test"))?;
     let (cluster, _) = name.split_once('/').unwrap();
     let [sequence, random] = id_of(&claim[30..]);
     let part = |number| {
@@ -145,7 +145,9 @@ pub fn check_swept(cluster: &Cluster) {
             let sequence = last_part
                 .get(..16)
                 .map(|it| u64::from_str_radix(it, 16).unwrap());
-            !is_of_partition(name) && sequence.is_some_and(|it| it + 4 < current)
+            !is_of_partition(name)
+                && !is_of_backup(name)
+                && sequence.is_some_and(|it| it + 4 < current)
         };
         objects.keys().find(|it| is_dead(it) || is_old(it)).cloned()
     };

@@ -28,6 +28,21 @@ pub enum Outcome {
     Refused,
 }
 
+/// What clients know of one transaction.
+pub struct Summary {
+    pub is_committed: bool,
+    pub may_be_committed: bool,
+    pub input: Option<Range<i64>>,
+    /// The records whose offsets are known.
+    pub records: Vec<Stored>,
+}
+
+pub struct Stored {
+    pub id: RecordId,
+    pub place: Place,
+    pub offset: i64,
+}
+
 #[derive(Default)]
 pub struct Transactions(RefCell<Model>);
 
@@ -167,6 +182,34 @@ impl Transactions {
         let model = self.0.borrow();
         let mut records = model.transactions.iter().flat_map(|it| &it.records);
         records.any(|record| record.place == *place)
+    }
+
+    /// The numbers of the transactions that are known to be committed.
+    pub fn committed(&self) -> Vec<usize> {
+        let model = self.0.borrow();
+        let numbers = 0..model.transactions.len();
+        Vec::from_iter(numbers.filter(|it| model.transactions[*it].is_committed()))
+    }
+
+    /// By number.
+    pub fn summaries(&self) -> Vec<Summary> {
+        let summarize = |(transaction, it): (usize, &Transaction)| {
+            let records = it.records.iter().enumerate().filter_map(|(index, record)| {
+                Some(Stored {
+                    id: RecordId { transaction, index },
+                    place: record.place.clone(),
+                    offset: record.offset?,
+                })
+            });
+            Summary {
+                is_committed: it.is_committed(),
+                may_be_committed: it.may_be_committed(),
+                input: it.input.clone(),
+                records: records.collect(),
+            }
+        };
+        let model = self.0.borrow();
+        Vec::from_iter(model.transactions.iter().enumerate().map(summarize))
     }
 
     pub fn key_of(&self, id: RecordId) -> u64 {

@@ -59,17 +59,32 @@ impl Rig {
         seed: u64,
         configs: &[(&str, &str)],
     ) -> Rig {
+        let is_tiered = configs.contains(&("remote.storage.enable", "true"));
+        Rig::build(replicas, level, seed, configs, is_tiered)
+    }
+
+    /// The brokers have an object store, also if the topic is not tiered.
+    pub(crate) fn with_store(seed: u64, configs: &[(&str, &str)]) -> Rig {
+        Rig::build(BROKERS, Level::NEWEST, seed, configs, true)
+    }
+
+    fn build(
+        replicas: i32,
+        level: Level,
+        seed: u64,
+        configs: &[(&str, &str)],
+        has_store: bool,
+    ) -> Rig {
         let options = SimOptions {
             keeps_memory: seed % 2 == 1,
             ..SimOptions::seeded(seed)
         };
-        let is_tiered = configs.contains(&("remote.storage.enable", "true"));
         let cluster = Cluster::with_store(
             ControlPlane::at(level),
             options,
             (replicas, 1),
             None,
-            is_tiered,
+            has_store,
         );
         cluster.pass(1_000);
         let place = Place {
@@ -95,6 +110,11 @@ impl Rig {
             acknowledged: Vec::new(),
             batches: 0,
         }
+    }
+
+    /// After `cluster` was replaced.
+    pub(crate) fn reconnect(&mut self) {
+        self.customer = self.cluster.customer();
     }
 
     pub(crate) fn record(&self) -> PartitionRecord {

@@ -1,0 +1,239 @@
+//! Restores copies of a cluster's bucket in a world of their own, as if every disk were lost at that
+//! moment. Each must reach the recovery point that the brokers report (`checks/restored.rs`).
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use config_tables::backup::{BackupConfig, INTERVAL_MS};
+use control_api::calls::FetchOffsets;
+use control_api::message::{ConfigResource, OffsetSelection};
+use dataplane::broker::restore::Snapshot;
+use dataplane::io::Io;
+use wire::ErrorCode;
+
+use super::Cluster;
+use super::bucket_restore::{replace_everything, take_snapshot_over};
+use super::by_id::Place;
+use super::checks::restored::{Restore, RestoredLog, Timeline};
+use super::checks::{backup_objects, tiers};
+use super::committed::{self, ask, call};
+use super::control::ControlPlane;
+use super::coverage::Effect;
+use super::transactional::calls::GROUP;
+use super::workload::Work;
+use crate::sim::{CrashKind, SimOptions};
+
+const RECOVERY_POINT: &str = "millrace_backup_recovery_point_timestamp_seconds";
+const TIMELINE_STEP_MS: u64 = 25;
+/// A restore takes as long as several steps of a history.
+const RESTORES_ONE_IN: u64 = 6;
+/// Simulated time within which a healthy cluster completes a backup.
+const PATIENCE_MS: u64 = 120_000;
+
+pub(super) struct Backup {
+    work: Rc<Work>,
+    timeline: Rc<RefCell<Timeline>>,
+    /// The latest recovery point that any broker has reported.
+    reported_ms: i64,
+    /// The metadata index of the last snapshot that was restored.
+    restored_index: u64,
+}
+
+pub fn set_interval(cluster: &Cluster, ms: u64) {
+    let configs = [(INTERVAL_MS, &*ms.to_string())];
+    cluster.set_configs(ConfigResource::Broker(None), &configs);
+}
+
+/// The latest recovery point in the metrics of the running brokers.
+pub fn reported_ms(cluster: &Cluster) -> i64 {
+    let processes = cluster.processes.borrow();
+    let alive = processes.iter().filter(|(id, _)| cluster.is_alive(**id));
+    let seconds = alive.filter_map(|(_, process)| {
+        let shards = process.shards.borrow();
+        let families = shards.first()?.shard.metrics.families.registry.gather();
+        let family = families.iter().find(|it| it.name() == RECOVERY_POINT)?;
+        Some(family.get_metric()[0].get_gauge().get_value() as i64)
+    });
+    seconds.max().unwrap_or(0) * 1_000
+}
+
+/// Waits until a broker reports a recovery point of at least this time.
+pub fn wait_for_recovery_point(cluster: &Cluster, at_least_ms: i64) {
+    wait(cluster, "the recovery point stays behind", || {
+        reported_ms(cluster) >= at_least_ms
+    });
+}
+
+/// A new cluster of the same shape that has begun to load a copy of this one's bucket.
+pub fn restore_copy(cluster: &Cluster) -> (Cluster, Snapshot) {
+    let options = SimOptions {
+        wall_clock_ms: cluster.clients.wall_clock_ms(),
+        ..SimOptions::seeded(cluster.clients.random_u64())
+    };
+    let shape = (cluster.brokers().count() as i32, cluster.shards);
+    let mut copy = Cluster::with_store(ControlPlane::new(), options, shape, cluster.journal, true);
+    copy.brokers().for_each(|id| copy.lose_disk(id));
+    let objects = cluster.bucket.as_ref().unwrap().objects.borrow().clone();
+    backup_objects::check_complete(&objects);
+    copy.bucket.as_ref().unwrap().objects.replace(objects);
+    let (snapshot, restored) = take_snapshot_over(&copy);
+    replace_everything(&mut copy, restored);
+    (copy, snapshot)
+}
+
+impl Backup {
+    pub(super) fn start(cluster: &Cluster, work: &Rc<Work>) -> Backup {
+        set_interval(cluster, 1_000 << (cluster.draw(4) / 3));
+        let backup = Backup {
+            work: work.clone(),
+            timeline: Rc::default(),
+            reported_ms: 0,
+            restored_index: 0,
+        };
+        let io = cluster.clients.clone();
+        let work = work.clone();
+        let timeline = Rc::downgrade(&backup.timeline);
+        cluster.clients.spawn(async move {
+            while let Some(timeline) = timeline.upgrade() {
+                timeline.borrow_mut().note(&work, io.wall_clock_ms());
+                io.sleep_until(io.now().after_ms(TIMELINE_STEP_MS)).await;
+            }
+        });
+        backup
+    }
+
+    pub(super) fn step(&mut self, cluster: &Cluster) {
+        self.reported_ms = self.reported_ms.max(reported_ms(cluster));
+        let newest = tiers::newest_snapshot(&cluster.bucket.as_ref().unwrap().objects.borrow());
+        // Few cuts succeed during the faults, and a new one is the most likely to be restored.
+        let one_in = match newest {
+            Some(image) if image.index != self.restored_index => RESTORES_ONE_IN / 2,
+            Some(_) => RESTORES_ONE_IN * 4,
+            None => return assert_eq!(self.reported_ms, 0, "the store has no snapshot"),
+        };
+        if cluster.draw(one_in) == 0 {
+            self.check_restore(cluster);
+        }
+    }
+
+    /// The cluster is healthy and idle, so the backup must catch up.
+    pub(super) fn finish(&mut self, cluster: &Cluster) {
+        let now_ms = cluster.clients.wall_clock_ms() + self.work.records.clock_ahead_ms();
+        wait_for_recovery_point(cluster, now_ms);
+        self.reported_ms = self.reported_ms.max(reported_ms(cluster));
+        self.check_restore(cluster);
+    }
+
+    fn check_restore(&mut self, cluster: &Cluster) {
+        tracing::debug!(self.reported_ms, "restoring a copy of the bucket");
+        let (mut copy, snapshot) = restore_copy(cluster);
+        self.restored_index = snapshot.image.index;
+        let restore = Restore {
+            logs: load(&mut copy),
+            position: position(&copy),
+            snapshot,
+        };
+        let point_ms = restore.recovery_point_ms();
+        // The next cut may be taken by a broker whose clock is further behind.
+        assert!(
+            self.reported_ms <= point_ms + self.work.records.clock_spread_ms(),
+            "the reported recovery point is {}, but the restore reaches {point_ms}",
+            self.reported_ms
+        );
+        let now_ms = cluster.clients.wall_clock_ms();
+        restore.check(&self.work, &self.timeline.borrow(), now_ms);
+        cluster.coverage.count(Effect::BackupRestored);
+        if cluster.draw(3) == 0 {
+            check_next_generation(&copy, &restore);
+            cluster.coverage.count(Effect::BackupRestoredTwice);
+        }
+        tracing::debug!("the restore is checked");
+    }
+}
+
+/// The restored cluster ends its restore, and its own backup has the same records.
+fn check_next_generation(restored: &Cluster, first: &Restore) {
+    wait(restored, "the restore does not end", || {
+        let control = restored.control.borrow();
+        let config = BackupConfig::resolve(control.image().broker_configs.get(&None));
+        config.restore_sequence.is_none()
+    });
+    let (mut copy, _) = restore_copy(restored);
+    for (place, log) in load(&mut copy) {
+        assert!(
+            log.committed.records == first.logs[&place].committed.records,
+            "{place} has other records after a second restore"
+        );
+    }
+    assert_eq!(position(&copy), first.position);
+}
+
+/// Lets a restored cluster load its logs, with crashes and a faulty store, and reads them.
+fn load(cluster: &mut Cluster) -> BTreeMap<Place, RestoredLog> {
+    let places = cluster.places();
+    // Whatever is missing then was not restored.
+    let keeping = [
+        ("cleanup.policy", "delete"),
+        ("retention.ms", "-1"),
+        ("retention.bytes", "-1"),
+    ];
+    for place in places.iter().filter(|it| it.partition == 0) {
+        cluster.set_configs(ConfigResource::Topic(place.id), &keeping);
+    }
+    let bucket = cluster.bucket.clone().unwrap();
+    bucket.is_faulty.set(true);
+    for _ in 0..cluster.draw(3) {
+        cluster.pass(cluster.draw(1_000));
+        let victim = cluster.pick(cluster.brokers().collect()).unwrap();
+        cluster.crash(victim, CrashKind::ProcessKilled);
+        cluster.pass(cluster.draw(1_500));
+        cluster.boot(victim);
+    }
+    for place in &places {
+        ask(cluster, place, async |client, epoch| {
+            client.end_of(place, epoch).await
+        });
+    }
+    bucket.is_faulty.set(false);
+    let logs = places.into_iter().map(|place| {
+        let log = read(cluster, &place);
+        (place, log)
+    });
+    logs.collect()
+}
+
+fn read(cluster: &Cluster, place: &Place) -> RestoredLog {
+    let committed = committed::read(cluster, place);
+    let mut uncommitted = Vec::new();
+    let mut next = committed.start;
+    while next < committed.end {
+        let fetched = ask(cluster, place, async |client, epoch| {
+            let fetched = client.fetch_from(place, epoch, next).await;
+            fetched.filter(|it| it.error == ErrorCode::None && it.next_offset > next)
+        });
+        next = fetched.next_offset;
+        uncommitted.extend(fetched.records);
+    }
+    RestoredLog {
+        uncommitted,
+        committed,
+    }
+}
+
+fn position(cluster: &Cluster) -> i64 {
+    let request = FetchOffsets {
+        group: GROUP.to_owned(),
+        which: OffsetSelection::All,
+    };
+    let offsets = call(cluster, request).unwrap();
+    offsets.first().map_or(0, |it| it.offset)
+}
+
+fn wait(cluster: &Cluster, failure: &str, is_done: impl Fn() -> bool) {
+    let deadline = cluster.clients.now().after_ms(PATIENCE_MS);
+    while !is_done() {
+        assert!(cluster.clients.now() < deadline, "{failure}");
+        cluster.pass(500);
+    }
+}

@@ -1,0 +1,67 @@
+//! No object is deleted that the newest backup needs, and none is left once the backup is off.
+
+use std::future::ready;
+use std::ops::Range;
+use std::sync::Arc;
+
+use dataplane::broker::restore::Snapshot;
+use dataplane::io::objects::{Cause, Encode, ObjectStore, StoreFuture};
+use dataplane::io::{Io, Slice};
+
+use crate::cluster::Cluster;
+use crate::cluster::object_store::{Objects, is_of_backup, list, slice_of};
+
+/// Simulated time within which the store must be clean.
+const SWEEP_MS_MAX: u64 = 60_000;
+
+/// Responds at once, and cannot be written.
+struct ReadOnly<'a>(&'a Objects);
+
+/// A restore would use the newest snapshot, and find all its objects.
+pub fn check_complete(objects: &Objects) {
+    let snapshot = futures::executor::block_on(Snapshot::read(&ReadOnly(objects), None)).unwrap();
+    assert!(
+        snapshot.skipped.is_empty() && snapshot.missing_objects.is_empty(),
+        "live objects of the backup are missing: {:?} {:?}",
+        snapshot.skipped,
+        snapshot.missing_objects
+    );
+}
+
+pub fn check_deleted(cluster: &Cluster) {
+    let objects = &cluster.bucket.as_ref().unwrap().objects;
+    let left = || objects.borrow().keys().find(|it| is_of_backup(it)).cloned();
+    let deadline = cluster.clients.now().after_ms(SWEEP_MS_MAX);
+    while let Some(name) = left() {
+        assert!(cluster.clients.now() < deadline, "{name} is never deleted");
+        cluster.pass(500);
+    }
+}
+
+impl ObjectStore for ReadOnly<'_> {
+    fn get(&self, name: String, range: Option<Range<u64>>) -> StoreFuture<Slice> {
+        assert_eq!(range, None);
+        let object = self.0.get(&name).map(|it| slice_of(it));
+        Box::pin(ready(object.ok_or(Cause::NotFound.error(&name))))
+    }
+
+    fn list(&self, directory: String) -> StoreFuture<Vec<String>> {
+        Box::pin(ready(Ok(list(self.0, &directory))))
+    }
+
+    fn put(&self, _: String, _: Arc<Vec<u8>>) -> StoreFuture<()> {
+        unreachable!("the check only reads")
+    }
+
+    fn put_encoded(&self, _: String, _: Encode) -> StoreFuture<usize> {
+        unreachable!("the check only reads")
+    }
+
+    fn create(&self, _: String, _: Vec<u8>) -> StoreFuture<()> {
+        unreachable!("the check only reads")
+    }
+
+    fn delete(&self, _: Vec<String>) -> StoreFuture<()> {
+        unreachable!("the check only reads")
+    }
+}

@@ -1,0 +1,220 @@
+//! A restored backup has everything that clients knew of before its recovery point, at its offset.
+//!
+//! Unless it says that a partition is behind, it is also consistent: no transaction is there in
+//! part, a group's offset agrees with its output, and no offset lies beyond its log.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use control_api::offsets_export::ExtraEntry;
+use control_api::share::PartitionId;
+use dataplane::broker::restore::Snapshot;
+
+use super::transactions::Stored;
+use crate::cluster::by_id::Place;
+use crate::cluster::client::Produced;
+use crate::cluster::committed::Committed;
+use crate::cluster::coverage::Effect;
+use crate::cluster::transactional::calls::GROUP;
+use crate::cluster::transactional::{RecordId, is_marker};
+use crate::cluster::workload::Work;
+
+/// Since when clients have known what, by their own clock.
+#[derive(Default)]
+pub struct Timeline {
+    ends: BTreeMap<Place, Vec<KnownEnd>>,
+    commits: BTreeMap<usize, i64>,
+}
+
+struct KnownEnd {
+    since_ms: i64,
+    end: i64,
+    counts_from: i32,
+}
+
+/// What a restored cluster serves.
+pub struct Restore {
+    pub snapshot: Snapshot,
+    pub logs: BTreeMap<Place, RestoredLog>,
+    /// The committed offset of the consume-transform-produce loop.
+    pub position: i64,
+}
+
+pub struct RestoredLog {
+    pub uncommitted: Vec<Produced>,
+    pub committed: Committed,
+}
+
+impl Timeline {
+    pub fn note(&mut self, work: &Work, now_ms: i64) {
+        for place in work.records.places() {
+            let known = KnownEnd {
+                since_ms: now_ms,
+                end: work.records.end(&place),
+                counts_from: work.records.counts_from(&place),
+            };
+            let ends = self.ends.entry(place).or_default();
+            let is_same =
+                |it: &KnownEnd| it.end == known.end && it.counts_from == known.counts_from;
+            if !ends.last().is_some_and(is_same) {
+                ends.push(known);
+            }
+        }
+        for number in work.transactions.committed() {
+            self.commits.entry(number).or_insert(now_ms);
+        }
+    }
+
+    /// What an unclean election has given up does not count.
+    fn end_before(&self, work: &Work, place: &Place, before_ms: i64) -> i64 {
+        let ends = self.ends.get(place).into_iter().flatten();
+        let last = ends.take_while(|it| it.since_ms < before_ms).last();
+        let valid = last.filter(|it| it.counts_from == work.records.counts_from(place));
+        valid.map_or(0, |it| it.end)
+    }
+}
+
+fn id_of(place: &Place) -> PartitionId {
+    (place.id, place.partition as u32)
+}
+
+impl Restore {
+    /// By the clock of the broker that took the cut. 0 if there is none.
+    pub fn recovery_point_ms(&self) -> i64 {
+        let Some(partitions) = self.snapshot.backup() else {
+            return 0;
+        };
+        let behind = partitions.values().filter_map(|it| it.behind_since_ms);
+        behind.fold(self.snapshot.taken_ms(), i64::min)
+    }
+
+    /// `work` is as it was when the bucket was copied, at `now_ms`.
+    pub fn check(&self, work: &Work, timeline: &Timeline, now_ms: i64) {
+        let before_ms = self.recovery_point_ms() - work.records.clock_ahead_ms();
+        let model = work.records.clone();
+        let coverage = &work.records.coverage;
+        for place in model.places() {
+            let promised = timeline.end_before(work, &place, before_ms);
+            let end = self.end(id_of(&place));
+            assert!(
+                end >= promised,
+                "the restore of {place} ends at {end}, but at {promised} before the recovery point"
+            );
+            let Some(log) = self.logs.get(&place) else {
+                continue;
+            };
+            let own = log.uncommitted.partition_point(|it| it.offset < end);
+            let (found, added) = log.uncommitted.split_at(own);
+            assert!(
+                log.committed.end == end + added.len() as i64
+                    && added.iter().all(|it| is_marker(&it.value)),
+                "the restore of {place} ends at {}, not at {end}",
+                log.committed.end
+            );
+            coverage.add(Effect::RestoreWroteMarker, added.len() as u64);
+            if self.is_comparable(work, &place) {
+                model.check_restored(&place, log.committed.start..end, found, now_ms);
+                coverage.add(Effect::RestoredRecordCompared, found.len() as u64);
+            }
+        }
+        self.check_transactions(work, timeline, before_ms);
+        if self.is_consistent() {
+            self.check_offsets(work);
+        } else {
+            coverage.count(Effect::PartitionBehindCut);
+        }
+    }
+
+    /// Without the markers that the restore adds.
+    fn end(&self, id: PartitionId) -> i64 {
+        let state = self.snapshot.image.replica_state(id.0, id.1);
+        let remote_end = state.and_then(|it| it.remote).map(|it| it.end());
+        let backup_end = self.snapshot.backup_ends().get(&id).copied();
+        remote_end.max(backup_end).unwrap_or(0)
+    }
+
+    fn is_consistent(&self) -> bool {
+        let partitions = self.snapshot.backup();
+        partitions.is_some_and(|it| it.values().all(|it| it.behind_since_ms.is_none()))
+    }
+
+    /// Whether the model describes this log: the copy is from after the last unclean election.
+    fn is_comparable(&self, work: &Work, place: &Place) -> bool {
+        let backed_up = &self.snapshot.backup().unwrap()[&id_of(place)];
+        let record = &self.snapshot.image.topics[&place.id].partitions[place.partition as usize];
+        match backed_up.behind_since_ms {
+            None => work.records.counts_from(place) <= record.leader_epoch.0,
+            Some(since_ms) => since_ms > 0 && work.is_intact(place),
+        }
+    }
+
+    fn check_transactions(&self, work: &Work, timeline: &Timeline, before_ms: i64) {
+        let intact = self.logs.iter().filter(|(place, _)| work.is_intact(place));
+        let records = intact.flat_map(|(_, log)| log.committed.records.values());
+        let delivered = records.filter_map(|it| RecordId::parse(it.value.as_ref()?));
+        let visible = BTreeSet::from_iter(delivered.map(|it| it.transaction));
+        let is_consistent = self.is_consistent();
+        for (number, it) in work.transactions.summaries().iter().enumerate() {
+            let is_visible = visible.contains(&number);
+            assert!(
+                it.may_be_committed || !is_visible,
+                "the restore has committed transaction {number}, which was not"
+            );
+            let has_offset = it.input.as_ref().is_some_and(|it| it.end <= self.position);
+            let is_promised = (timeline.commits.get(&number)).is_some_and(|ms| *ms < before_ms);
+            if !(is_promised || is_consistent && (is_visible || has_offset && it.is_committed)) {
+                continue;
+            }
+            assert!(
+                has_offset || it.input.is_none(),
+                "the restore has the output of transaction {number} without its offset"
+            );
+            for record in it.records.iter().filter(|it| work.is_intact(&it.place)) {
+                assert!(
+                    self.has(work, record),
+                    "the restore lacks {:?} at {}@{}; before the recovery point: {is_promised}",
+                    record.id,
+                    record.place,
+                    record.offset
+                );
+            }
+            (work.records.coverage).count(Effect::RestoredTransactionCompared);
+        }
+    }
+
+    /// Whether a `read_committed` consumer gets the record, or the one that has replaced it.
+    fn has(&self, work: &Work, record: &Stored) -> bool {
+        let Some(log) = self.logs.get(&record.place) else {
+            return false;
+        };
+        let is_compacted = work.records.may_be_compacted(&record.place);
+        let key_of = |id| work.transactions.key_of(id);
+        let later = log.committed.records.range(record.offset..);
+        let mut later = later.filter_map(|(_, it)| RecordId::parse(it.value.as_ref()?));
+        let is_stored = log.uncommitted.iter().any(|it| it.offset == record.offset);
+        match is_stored {
+            true => later.next() == Some(record.id),
+            false if record.offset < log.committed.start => true,
+            false => is_compacted && later.any(|it| key_of(it) == key_of(record.id)),
+        }
+    }
+
+    /// As they are stored, because a restore lowers those that lie beyond their logs.
+    fn check_offsets(&self, work: &Work) {
+        for (group, entries) in self.snapshot.offsets.iter().flat_map(|it| &it.0) {
+            for entry in entries {
+                let (id, offset) = match ExtraEntry::decode(entry) {
+                    Some(ExtraEntry::ShareStart { partition, start }) => (partition, start),
+                    None if group == GROUP => ((entry.topic, entry.partition), entry.offset),
+                    // The other groups commit offsets that they have not read.
+                    _ => continue,
+                };
+                let place = self.logs.keys().find(|it| id_of(it) == id);
+                let is_judged = |it: &Place| group == GROUP || work.is_intact(it);
+                assert!(
+                    offset <= self.end(id) || !place.is_some_and(is_judged),
+                    "group {group} is at {offset}, beyond the restored log of {id:?}"
+                );
+            }
+        }
+    }
+}
