@@ -146,9 +146,9 @@ pub(super) async fn run<I: Io>(
         since = io.now().after_ms(backoff_ms.min(interval_ms));
         intervals = 0;
         // The backup reports a partition that stays unavailable.
-        if !error.is::<Retry>()
-            && let Some(suppressed) = failure_lines.allow(io.now())
-        {
+        if error.is::<Retry>() {
+            tracing::debug!(%error, "the backup takes another cut");
+        } else if let Some(suppressed) = failure_lines.allow(io.now()) {
             let error = format!("{error:#}");
             tracing::warn!(
                 error,

@@ -12,7 +12,6 @@ use dataplane::broker::restore::Snapshot;
 use dataplane::io::Io;
 use wire::ErrorCode;
 
-use super::Cluster;
 use super::bucket_restore::{replace_everything, take_snapshot_over};
 use super::by_id::Place;
 use super::checks::restored::{Restore, RestoredLog, Timeline};
@@ -22,6 +21,7 @@ use super::control::ControlPlane;
 use super::coverage::Effect;
 use super::transactional::calls::GROUP;
 use super::workload::Work;
+use super::{Cluster, host};
 use crate::sim::{CrashKind, SimOptions};
 
 const RECOVERY_POINT: &str = "millrace_backup_recovery_point_timestamp_seconds";
@@ -58,10 +58,10 @@ pub fn reported_ms(cluster: &Cluster) -> i64 {
     seconds.max().unwrap_or(0) * 1_000
 }
 
-/// Waits until a broker reports a recovery point of at least this time.
+/// Waits until a broker reports a recovery point of at least this time, and not in the future.
 pub fn wait_for_recovery_point(cluster: &Cluster, at_least_ms: i64) {
     wait(cluster, "the recovery point stays behind", || {
-        reported_ms(cluster) >= at_least_ms
+        (at_least_ms..=cluster.clients.wall_clock_ms()).contains(&reported_ms(cluster))
     });
 }
 
@@ -119,8 +119,8 @@ impl Backup {
 
     /// The cluster is healthy and idle, so the backup must catch up.
     pub(super) fn finish(&mut self, cluster: &Cluster) {
-        let now_ms = cluster.clients.wall_clock_ms() + self.work.records.clock_ahead_ms();
-        wait_for_recovery_point(cluster, now_ms);
+        (cluster.brokers()).for_each(|id| cluster.simulation.skew_clock(&host(id), 0));
+        wait_for_recovery_point(cluster, cluster.clients.wall_clock_ms());
         self.reported_ms = self.reported_ms.max(reported_ms(cluster));
         self.check_restore(cluster);
     }

@@ -34,6 +34,11 @@ const NAME: &str = "standby";
 const GROUP: &str = "mirrored";
 const PATIENCE_MS: u64 = 180_000;
 const RATE_BYTES: u64 = 200_000;
+const TIERING: [(&str, &str); 3] = [
+    ("remote.storage.enable", "true"),
+    ("local.retention.bytes", "1"),
+    ("segment.ms", "300"),
+];
 
 pub(super) struct Destination {
     cluster: Cluster,
@@ -103,24 +108,27 @@ impl Destination {
                     .map(|it| host(it.pick(it.brokers().collect()).unwrap()));
                 source.simulation.silence_connections(&ends[0], &ends[1]);
             }
-            6..=8 if self.cluster.bucket.is_some() => self.tier_a_copy(source),
             _ => self.recopy_stopped(source),
         }
+        self.tier_copies();
         self.commit_at_source(source);
         self.check_offsets(source, false);
     }
 
-    /// Whether or not its source is tiered.
-    fn tier_a_copy(&self, source: &Cluster) {
+    /// Most topics without keys, whether or not their sources are tiered.
+    fn tier_copies(&self) {
         let records = &self.source_work.records;
-        let place = source.pick(records.places());
-        let place = place.filter(|it| !records.is_keyed(it));
-        if let Some(copy) = place.and_then(|it| self.copy_of(&it)) {
-            let configs = [
-                ("remote.storage.enable", "true"),
-                ("local.retention.bytes", "1"),
-            ];
-            (self.cluster).set_configs(ConfigResource::Topic(copy.id), &configs);
+        let is_wanted =
+            |it: &Place| it.partition == 0 && it.id.0[0] % 4 > 0 && !records.is_keyed(it);
+        let places = records.places().into_iter().filter(is_wanted);
+        for copy in places.filter_map(|it| self.copy_of(&it)) {
+            let control = self.cluster.control.borrow();
+            let own = &control.image().topics[&copy.id].configs;
+            let is_due = self.cluster.bucket.is_some() && !own.contains_key(TIERING[0].0);
+            drop(control);
+            if is_due {
+                (self.cluster).set_configs(ConfigResource::Topic(copy.id), &TIERING);
+            }
         }
     }
 
@@ -223,6 +231,7 @@ impl Destination {
                     });
             }
             self.keep_tombstones_longer(source);
+            self.tier_copies();
             self.recopy_stopped(source);
         }
     }

@@ -267,7 +267,11 @@ impl Troubles {
             Trouble::FullDisk(broker, ms) => self.last(cluster, ms, Lasting::FullDisk(broker)),
             Trouble::Clock(broker) => {
                 let ahead = cluster.clients.random_u64() % (2 * CLOCK_MS_MAX);
-                let ahead_ms = ahead as i64 - CLOCK_MS_MAX as i64;
+                let mut ahead_ms = ahead as i64 - CLOCK_MS_MAX as i64;
+                // A recovery point is checked only as exactly as the clocks agree.
+                if work.habits.kinds.has(Kind::Backup) && cluster.draw(8) > 0 {
+                    ahead_ms /= 10_000;
+                }
                 work.records.note_clock(ahead_ms);
                 cluster.simulation.skew_clock(&host(broker), ahead_ms);
             }

@@ -136,7 +136,7 @@ impl<I: Io> Coordinator<I> {
                 }
             })
         };
-        match read_patiently(load).await {
+        match read_patiently(&self.shard.io, load).await {
             Err(error) if is_lost(&error) => {
                 tracing::error!(%error, "the catalog of the backup is lost; copying every partition again");
                 Ok(Catalog::default())

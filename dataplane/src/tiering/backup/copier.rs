@@ -336,7 +336,7 @@ impl<I: Io> Copier<'_, I> {
         base.start = start;
         let directory = self.pass.names.base(base.generation, self.sample.partition);
         let open = || ManifestEditor::open(tier, &directory, &base);
-        let mut editor = match read_patiently(open).await {
+        let mut editor = match read_patiently(&self.pass.shard.io, open).await {
             Err(error) if is_lost(&error) => {
                 tracing::error!(partition = %self.partition.identity(), %error, "a manifest of the backup is lost; copying the log again");
                 *copy = LogCopy::default();

@@ -232,7 +232,8 @@ impl<I: Io> Load<'_, I> {
             self.load_base(base, entry.start).await?;
         }
         let pieces = copy.pieces.iter().filter(|it| it.end > log.log_end().0);
-        let pieces = stream::iter(pieces).map(|it| read_patiently(|| self.read_piece(it)));
+        let pieces =
+            stream::iter(pieces).map(|it| read_patiently(&self.shard.io, || self.read_piece(it)));
         let mut pieces = pin!(pieces.buffered(PIECES_IN_FLIGHT));
         while let Some(batches) = pieces.next().await {
             if let Some(batches) = self.unless_lost(batches).await? {
@@ -261,7 +262,7 @@ impl<I: Io> Load<'_, I> {
         let end = Offset(base.manifest.all.end);
         let mut from = self.partition.log_end().max(Offset(start));
         while from < end {
-            let loaded = read_patiently(|| reader.load(from, end)).await;
+            let loaded = read_patiently(&self.shard.io, || reader.load(from, end)).await;
             from = match self.unless_lost(loaded).await? {
                 Some(Some(batches)) => {
                     self.append_all(&batches, start).await?;
@@ -269,7 +270,7 @@ impl<I: Io> Load<'_, I> {
                 }
                 Some(None) => end,
                 None => self
-                    .unless_lost(read_patiently(|| reader.object_end(from)).await)
+                    .unless_lost(read_patiently(&self.shard.io, || reader.object_end(from)).await)
                     .await?
                     .unwrap_or(end),
             };
