@@ -1,11 +1,12 @@
 //! A second cluster mirrors every topic of the first, while both have faults. What must hold:
 //!
 //! 1. A mirrored record has the source's offset, key, value, headers and timestamp, and no committed record is missing.
-//!    Every partition is compared before and after its promotion. Either side may be tiered.
+//!    Every partition is compared after its promotion. Either side may be tiered.
 //! 2. Only the mirror appends before the promotion, and it never appends afterwards.
 //! 3. No group's offset is ahead of the source's, and a partition stops only for a reason that the history gives.
 //! 4. The mirror changes nothing in the source. The source's own checks show that.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -33,6 +34,7 @@ use crate::batches::Record;
 const NAME: &str = "standby";
 const GROUP: &str = "mirrored";
 const PATIENCE_MS: u64 = 180_000;
+const DRAIN_MS: u64 = 30_000;
 const RATE_BYTES: u64 = 200_000;
 const TIERING: [(&str, &str); 3] = [
     ("remote.storage.enable", "true"),
@@ -142,39 +144,33 @@ impl Destination {
     /// The source is healthy and idle.
     pub(super) fn finish(&mut self, source: &Cluster) {
         let places = source.places();
-        self.wait("the copy", source, |this| {
-            places.iter().all(|place| this.has_caught_up(source, place))
-        });
-        for place in &places {
-            self.compare(source, place, &self.copy_of(place).unwrap());
-        }
         let Some(place) = source.pick(places.clone()) else {
             return;
         };
-        let copy = self.copy_of(&place).unwrap();
-        assert_eq!(
-            produce(&self.cluster, &copy),
-            Err(ErrorCode::PolicyViolation),
-            "{copy} is writable too early"
-        );
+        // Otherwise only the promotion itself can notice that a copy differs.
+        if source.draw(2) == 0 {
+            self.check_copies(source, &places);
+        }
 
         self.commit_at_source(source);
-        let promoted = Vec::from_iter(places.iter().map(|it| self.copy_of(it).unwrap()));
-        let copies = BTreeSet::from_iter(promoted.iter().map(|it| it.id));
-        self.change(MirrorChange::Drain {
-            topics: None,
-            ignores_groups: false,
-        });
+        self.drain();
         let victim = self.cluster.pick(self.cluster.brokers().collect()).unwrap();
         source.pass(source.draw(3_000));
         self.cluster
             .crash(victim, crate::sim::CrashKind::ProcessKilled);
+        let next_drain = Cell::new(source.clients.now().after_ms(DRAIN_MS));
         self.wait("the promotion", source, |this| {
-            copies.iter().all(|id| !this.mirrors().is_read_only(*id))
+            // A topic may have been found, or copied again, since the last one.
+            if source.clients.now() >= next_drain.get() {
+                next_drain.set(source.clients.now().after_ms(DRAIN_MS));
+                this.drain();
+            }
+            let is_promoted = |copy: Place| !this.mirrors().is_read_only(copy.id);
+            (places.iter()).all(|it| this.copy_of(it).is_some_and(is_promoted))
         });
-        source
-            .coverage
-            .add(Effect::MirroredTopicPromoted, copies.len() as u64);
+        let promoted = Vec::from_iter(places.iter().map(|it| self.copy_of(it).unwrap()));
+        let topics = BTreeSet::from_iter(promoted.iter().map(|it| it.id));
+        (source.coverage).add(Effect::MirroredTopicPromoted, topics.len() as u64);
         self.wait("the restart", source, |this| {
             this.cluster
                 .brokers()
@@ -194,6 +190,7 @@ impl Destination {
                 source.coverage.count(Effect::TieredCopyPromoted);
             }
         }
+        let copy = self.copy_of(&place).unwrap();
         let end = read(&self.cluster, &copy).end;
         produce(source, &place).unwrap();
         source.pass(3_000);
@@ -203,6 +200,28 @@ impl Destination {
             "{place} was mirrored after its promotion"
         );
         assert!(produce(&self.cluster, &copy).unwrap() >= end);
+    }
+
+    fn check_copies(&mut self, source: &Cluster, places: &[Place]) {
+        self.wait("the copy", source, |this| {
+            places.iter().all(|place| this.has_caught_up(source, place))
+        });
+        for place in places {
+            let copy = self.copy_of(place).unwrap();
+            self.compare(source, place, &copy);
+            assert_eq!(
+                produce(&self.cluster, &copy),
+                Err(ErrorCode::PolicyViolation),
+                "{copy} is writable too early"
+            );
+        }
+    }
+
+    fn drain(&self) {
+        self.change(MirrorChange::Drain {
+            topics: None,
+            ignores_groups: false,
+        });
     }
 
     fn wait(&mut self, what: &str, source: &Cluster, is_done: impl Fn(&Self) -> bool) {

@@ -285,10 +285,11 @@ impl<I: Io> Coordinator<I> {
             let is_wanted = round.behind.get(key).is_some_and(may_advance)
                 || is_first_pass && plan::needs_upkeep(entry, sample, round.sequence, cut.taken_ms);
             if is_wanted {
+                let is_overdue = cut.taken_ms.abs_diff(entry.as_of.taken_ms) > window_ms;
                 tasks.entry(leader).or_default().push(CopyTask {
                     entry: entry.clone(),
                     sample: sample.clone(),
-                    accepts_total_loss: cut.taken_ms.abs_diff(entry.as_of.taken_ms) > window_ms,
+                    accepts_total_loss: is_overdue || was_rewound(&cut.image, *key, entry),
                 });
             }
         }
@@ -407,17 +408,20 @@ impl<I: Io> Coordinator<I> {
             .await;
     }
 
-    /// A partition that has reached a later cut has been loaded.
+    /// A partition that has reached a later cut has been loaded. Until a follower has it too, the
+    /// next leader may have to load it again.
     async fn end_restore(&self) {
         let Some(sequence) = self.shard.with_image(backup_config).restore_sequence else {
             return;
         };
-        if self
-            .working
-            .partitions
-            .values()
-            .any(|it| it.as_of.sequence <= sequence)
-        {
+        let image = self.shard.image();
+        let is_safe = |((topic, number), entry): (&PartitionId, &Entry)| {
+            let topic = image.topics.get(topic);
+            let record = topic.and_then(|it| it.partitions.get(*number as usize));
+            entry.as_of.sequence > sequence
+                && record.is_none_or(|it| it.in_sync.len() >= it.replicas.len().min(2))
+        };
+        if !self.working.partitions.iter().all(is_safe) {
             return;
         }
         let change = ConfigChange {
@@ -434,6 +438,13 @@ impl<I: Io> Coordinator<I> {
             tracing::info!("every partition is loaded from the backup");
         }
     }
+}
+
+/// Whether `mirror reverse` has truncated the log since the copy last grew.
+fn was_rewound(image: &MetadataImage, (topic, number): PartitionId, entry: &Entry) -> bool {
+    let mirrored = image.mirrors.topics.get(&topic);
+    let rewind = mirrored.and_then(|it| it.rewind(number));
+    rewind.is_some_and(|it| Some(it.epoch.0) > entry.copy.last_epoch)
 }
 
 /// Removes as many tasks as one call holds, and at least one.

@@ -244,6 +244,9 @@ impl<I: Io> Load<'_, I> {
             .await?;
         self.end_transactions(entry, marker_epoch).await?;
         log.flush().await?;
+        ensure!(self.is_elected(), "another replica was elected");
+        // Every later leader loads the same batches, so consumers need not wait for the followers.
+        (self.partition.follower()).hear_high_watermark(log.log_end());
         if log.log_start().0 < entry.start {
             self.partition
                 .follower()
