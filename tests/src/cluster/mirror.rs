@@ -392,12 +392,19 @@ impl Destination {
         let ours = read(&self.cluster, copy);
         let theirs = read(source, place);
         assert_eq!(ours.end, theirs.end, "{place}");
-        assert!(
-            self.may_start_at(place, ours.start, theirs.start),
-            "the copy of {place} starts at {}, not {}",
-            ours.start,
-            theirs.start
-        );
+        if !self.may_start_at(place, ours.start, theirs.start) {
+            // The copy has its own segments, so its retention may be ahead of the source's.
+            let records = self.source_work.records.clone();
+            let has_retention = records.log_start(place, |it| it.highest_possible() == i64::MAX);
+            assert!(
+                has_retention == Some(true),
+                "the copy of {place} starts at {}, not {}",
+                ours.start,
+                theirs.start
+            );
+            let now_ms = source.clients.wall_clock_ms() + self.work.records.clock_ahead_ms();
+            records.check_log_start(place, ours.start, now_ms);
+        }
         let content = |it: &Record| {
             (
                 it.offset,

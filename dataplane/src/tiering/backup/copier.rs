@@ -54,6 +54,8 @@ struct Copier<'a, I: Io> {
     partition: &'a Partition<I>,
     source: BatchSource<'a, I>,
     sample: &'a Sample,
+    /// The backup has an intact copy of the offsets below this one.
+    copied_end: i64,
     garbage: Vec<String>,
 }
 
@@ -153,6 +155,7 @@ impl<I: Io> Pass<'_, I> {
             partition,
             source: BatchSource::new(partition.log(), is_sole),
             sample: &task.sample,
+            copied_end: 0,
             garbage: Vec::new(),
         };
         let mut entry = task.entry.clone();
@@ -199,9 +202,9 @@ impl<I: Io> Copier<'_, I> {
         }
         entry.start = sample.start;
         plan::drop_expired(&mut entry.copy, sample.start);
-        let reached = entry.copy.end;
+        self.copied_end = entry.copy.end;
         let extended = self.extend(&mut entry.copy, end).await;
-        if entry.copy.end != reached {
+        if entry.copy.end != self.copied_end {
             entry.commits.clear();
         }
         extended?;
@@ -244,6 +247,14 @@ impl<I: Io> Copier<'_, I> {
         log.log_start().0 <= from
             && log.cleaner().superseding_end().0 <= from.max(self.sample.stable_end)
             && self.has_tombstones_for(copy, from)
+            && !self.has_only_copy_after(from)
+    }
+
+    /// Whether the backup has batches from this offset on that are corrupt in the log.
+    fn has_only_copy_after(&self, from: i64) -> bool {
+        let ranges = self.partition.log().corruption().corrupt_ranges();
+        let overlaps = |it: &Range<Offset>| it.start.0.max(from) < it.end.0.min(self.copied_end);
+        ranges.iter().any(overlaps)
     }
 
     fn has_time_for_upkeep(&self) -> bool {
@@ -273,10 +284,16 @@ impl<I: Io> Copier<'_, I> {
             };
         }
         let end = end.max(copy.end);
-        let merge = plan::due_merge(copy, self.pass.sequence).filter(|it| {
-            let from = plan::start_of_piece(copy, it.first, start);
-            self.has_time_for_upkeep() && self.may_read_again(copy, from)
-        });
+        let is_mergeable = |index: &usize| {
+            let from = plan::start_of_piece(copy, *index, start);
+            self.may_read_again(copy, from)
+                && self.bytes_between(from, end) < self.piece_bytes_max()
+        };
+        let is_due = plan::due_merge(copy, self.pass.sequence, 0).is_some();
+        let merge = (is_due && self.has_time_for_upkeep())
+            .then(|| (0..copy.pieces.len()).find(is_mergeable))
+            .flatten()
+            .and_then(|fixed| plan::due_merge(copy, self.pass.sequence, fixed));
         let base_end = plan::start_of_piece(copy, 0, start);
         let base_bytes_min = match &merge {
             Some(it) if it.level == LEVEL_MAX => self.piece_bytes_max() / SMALL_BASE_DIVISOR,
@@ -390,10 +407,12 @@ impl<I: Io> Copier<'_, I> {
         }
     }
 
-    /// Accounts for batches that join the copy. The cleaner may have run while they were read.
+    /// Accounts for batches that join the copy. Meanwhile the cleaner may have run, or the read may
+    /// have found corruption.
     fn note_read(&self, copy: &mut LogCopy, offsets: Range<i64>) -> Result<(), Obstacle> {
         let log = self.partition.log();
-        if !self.has_tombstones_for(copy, offsets.start) {
+        if !self.has_tombstones_for(copy, offsets.start) || self.has_only_copy_after(offsets.start)
+        {
             return Err(Obstacle::Outdated);
         }
         if offsets.end > copy.end {
@@ -411,6 +430,10 @@ impl<I: Io> Copier<'_, I> {
     /// Takes one step in copying a compacted log again.
     async fn rewrite(&mut self, entry: &mut Entry) -> Result<(), Obstacle> {
         let sample = self.sample;
+        if self.has_only_copy_after(sample.start) {
+            entry.rewrite = None;
+            return Ok(());
+        }
         let now_ms = self.pass.shard.io.wall_clock_ms();
         let is_due = plan::is_rewrite_due(&entry.copy, sample, now_ms);
         let known = entry.rewrite.take();

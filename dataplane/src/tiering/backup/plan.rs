@@ -20,11 +20,12 @@ pub(super) struct Merge {
 }
 
 /// All partitions merge at the same sequence numbers, so a shared object dies as a whole.
-pub(super) fn due_merge(copy: &LogCopy, sequence: u64) -> Option<Merge> {
+/// The first `fixed` pieces stay as they are.
+pub(super) fn due_merge(copy: &LogCopy, sequence: u64, fixed: usize) -> Option<Merge> {
     (1..=LEVEL_MAX).rev().find_map(|level| {
         let period = MERGE_FACTOR.pow(level.into());
-        let mut pieces = copy.pieces.iter();
-        let first = pieces.position(|it| it.level < level || level == LEVEL_MAX)?;
+        let mut pieces = copy.pieces[fixed..].iter();
+        let first = fixed + pieces.position(|it| it.level < level || level == LEVEL_MAX)?;
         let oldest = copy.pieces[first..]
             .iter()
             .map(|it| it.object.sequence)
@@ -64,7 +65,7 @@ pub(super) fn still_restores(entry: &Entry, stored: &Entry) -> bool {
 /// Whether a copy that has reached the cut can be made smaller.
 pub(super) fn needs_upkeep(entry: &Entry, sample: &Sample, sequence: u64, now_ms: i64) -> bool {
     entry.rewrite.is_some()
-        || due_merge(&entry.copy, sequence).is_some()
+        || due_merge(&entry.copy, sequence, 0).is_some()
         || is_rewrite_due(&entry.copy, sample, now_ms)
         || has_expired_objects(&entry.copy, sample.start)
 }
@@ -100,7 +101,7 @@ mod tests {
         let cuts = 7 * 4_320;
         for sequence in 1..=cuts {
             let end = sequence as i64;
-            let merge = due_merge(&copy, sequence);
+            let merge = due_merge(&copy, sequence, 0);
             let first = merge.as_ref().map_or(copy.pieces.len(), |it| it.first);
             copied += end - start_of_piece(&copy, first, 0);
             copy.pieces.truncate(first);

@@ -20,8 +20,8 @@ use super::tiering::{idempotent_batch, objects, offloaded, wait_for_local_start}
 use super::{KINDS, LENGTH};
 
 /// Its partition is not tiered.
-fn backed_up() -> Rig {
-    let rig = Rig::with_store(0, &[("min.insync.replicas", "2")]);
+fn backed_up(replicas: i32) -> Rig {
+    let rig = Rig::with_store(replicas);
     set_interval(&rig.cluster, 1_000);
     rig
 }
@@ -55,7 +55,7 @@ fn a_restore_has_whole_transactions_and_their_offsets() {
 
 #[test]
 fn a_busy_partition_is_backed_up_while_another_stays_unavailable() {
-    let mut rig = backed_up();
+    let mut rig = backed_up(3);
     let lone = NewTopic {
         name: "lone".into(),
         id: TopicId([2; 16]),
@@ -83,7 +83,7 @@ fn a_busy_partition_is_backed_up_while_another_stays_unavailable() {
 
 #[test]
 fn the_backup_shrinks_with_its_log_and_goes_when_it_is_turned_off() {
-    let mut rig = backed_up();
+    let mut rig = backed_up(3);
     for _ in 0..20 {
         rig.write(5);
         rig.cluster.pass(500);
@@ -113,5 +113,25 @@ fn a_restored_partition_recognizes_a_retry_of_a_batch_in_its_remote_tier() {
     rig.cluster = restore_copy(&rig.cluster).0;
     rig.reconnect();
     assert_eq!(rig.produce(&idempotent_batch(0)), offset);
+    rig.assert_nothing_lost();
+}
+
+#[test]
+fn the_backup_keeps_a_batch_that_is_corrupt_on_the_only_replica() {
+    let mut rig = backed_up(1);
+    rig.write(1);
+    // After a checkpoint, recovery does not read the batch.
+    rig.cluster.pass(61_000);
+    rig.stop(1);
+    rig.flip_bit(1, 0, 100);
+    rig.start(1);
+    // Long enough for merges, and for objects of the partition's own.
+    for _ in 0..20 {
+        rig.write(1);
+        rig.cluster.pass(1_000);
+    }
+    wait_for_backup(&rig);
+    rig.cluster = restore_copy(&rig.cluster).0;
+    rig.reconnect();
     rig.assert_nothing_lost();
 }

@@ -64,8 +64,8 @@ impl Rig {
     }
 
     /// The brokers have an object store, also if the topic is not tiered.
-    pub(crate) fn with_store(seed: u64, configs: &[(&str, &str)]) -> Rig {
-        Rig::build(BROKERS, Level::NEWEST, seed, configs, true)
+    pub(crate) fn with_store(replicas: i32) -> Rig {
+        Rig::build(replicas, Level::NEWEST, 0, &[], true)
     }
 
     fn build(
