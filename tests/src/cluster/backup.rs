@@ -26,8 +26,11 @@ use crate::sim::{CrashKind, SimOptions};
 
 const RECOVERY_POINT: &str = "millrace_backup_recovery_point_timestamp_seconds";
 const TIMELINE_STEP_MS: u64 = 25;
-/// A restore takes as long as several steps of a history.
-const RESTORES_ONE_IN: u64 = 6;
+/// So many cuts are restored before the faults begin, if they come within their time.
+const CALM_CUTS: usize = 4;
+/// Few cuts succeed between two faults, so one step in this many waits for one.
+const WAITS_ONE_IN: u64 = 4;
+const CUT_WAIT_MS_MAX: u64 = 3_000;
 /// Simulated time within which a healthy cluster completes a backup.
 const PATIENCE_MS: u64 = 120_000;
 
@@ -37,7 +40,8 @@ pub(super) struct Backup {
     /// The latest recovery point that any broker has reported.
     reported_ms: i64,
     /// The metadata index of the last snapshot that was restored.
-    restored_index: u64,
+    restored_index: Option<u64>,
+    restored_point_ms: i64,
 }
 
 pub fn set_interval(cluster: &Cluster, ms: u64) {
@@ -85,11 +89,12 @@ pub fn restore_copy(cluster: &Cluster) -> (Cluster, Snapshot) {
 impl Backup {
     pub(super) fn start(cluster: &Cluster, work: &Rc<Work>) -> Backup {
         set_interval(cluster, 1_000 << (cluster.draw(4) / 3));
-        let backup = Backup {
+        let mut backup = Backup {
             work: work.clone(),
             timeline: Rc::default(),
             reported_ms: 0,
-            restored_index: 0,
+            restored_index: None,
+            restored_point_ms: 0,
         };
         let io = cluster.clients.clone();
         let work = work.clone();
@@ -100,19 +105,26 @@ impl Backup {
                 io.sleep_until(io.now().after_ms(TIMELINE_STEP_MS)).await;
             }
         });
+        (0..CALM_CUTS).for_each(|_| backup.check_next_cut(cluster, CUT_WAIT_MS_MAX));
         backup
     }
 
     pub(super) fn step(&mut self, cluster: &Cluster) {
-        self.reported_ms = self.reported_ms.max(reported_ms(cluster));
-        let newest = tiers::newest_snapshot(&cluster.bucket.as_ref().unwrap().objects.borrow());
-        // Few cuts succeed during the faults, and a new one is the most likely to be restored.
-        let one_in = match newest {
-            Some(image) if image.index != self.restored_index => RESTORES_ONE_IN / 2,
-            Some(_) => RESTORES_ONE_IN * 4,
-            None => return assert_eq!(self.reported_ms, 0, "the store has no snapshot"),
-        };
-        if cluster.draw(one_in) == 0 {
+        let waits = cluster.draw(WAITS_ONE_IN) == 0;
+        self.check_next_cut(cluster, if waits { CUT_WAIT_MS_MAX } else { 0 });
+    }
+
+    /// Restores the newest snapshot, unless that was done before.
+    fn check_next_cut(&mut self, cluster: &Cluster, wait_ms: u64) {
+        let objects = &cluster.bucket.as_ref().unwrap().objects;
+        let newest = || tiers::newest_snapshot(&objects.borrow()).map(|it| it.index);
+        let deadline = cluster.clients.now().after_ms(wait_ms);
+        while newest() == self.restored_index && cluster.clients.now() < deadline {
+            cluster.pass(100);
+        }
+        // Brokers report a snapshot a little later, and must not report more than it has.
+        let reported_ms = reported_ms(cluster);
+        if newest() != self.restored_index || reported_ms > self.restored_point_ms {
             self.check_restore(cluster);
         }
     }
@@ -121,20 +133,21 @@ impl Backup {
     pub(super) fn finish(&mut self, cluster: &Cluster) {
         (cluster.brokers()).for_each(|id| cluster.simulation.skew_clock(&host(id), 0));
         wait_for_recovery_point(cluster, cluster.clients.wall_clock_ms());
-        self.reported_ms = self.reported_ms.max(reported_ms(cluster));
         self.check_restore(cluster);
     }
 
     fn check_restore(&mut self, cluster: &Cluster) {
+        self.reported_ms = self.reported_ms.max(reported_ms(cluster));
         tracing::debug!(self.reported_ms, "restoring a copy of the bucket");
         let (mut copy, snapshot) = restore_copy(cluster);
-        self.restored_index = snapshot.image.index;
+        self.restored_index = Some(snapshot.image.index);
         let restore = Restore {
             logs: load(&mut copy),
             position: position(&copy),
             snapshot,
         };
         let point_ms = restore.recovery_point_ms();
+        self.restored_point_ms = point_ms;
         // The next cut may be taken by a broker whose clock is further behind.
         assert!(
             self.reported_ms <= point_ms + self.work.records.clock_spread_ms(),
@@ -144,7 +157,7 @@ impl Backup {
         let now_ms = cluster.clients.wall_clock_ms();
         restore.check(&self.work, &self.timeline.borrow(), now_ms);
         cluster.coverage.count(Effect::BackupRestored);
-        if cluster.draw(3) == 0 {
+        if cluster.draw(6) == 0 {
             check_next_generation(&copy, &restore);
             cluster.coverage.count(Effect::BackupRestoredTwice);
         }

@@ -188,9 +188,9 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
         if is_tiered && !kinds.has(Kind::MissingFile) {
             tiers::check_local_starts(&cluster);
         }
-        backup.iter_mut().for_each(|it| it.step(&cluster));
         troubles.end_due(&cluster);
         start_some(&mut cluster, 2);
+        backup.iter_mut().for_each(|it| it.step(&cluster));
         if let Length::Minutes(_) = length
             && cluster.clients.random_u64().is_multiple_of(RESTS_ONE_IN)
         {

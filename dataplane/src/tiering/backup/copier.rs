@@ -197,7 +197,12 @@ impl<I: Io> Copier<'_, I> {
             );
             self.begin_again(entry);
         }
-        if sample.start < entry.start || !self.has_tombstones_for(&entry.copy, entry.copy.end) {
+        // An incomplete copy was restored, so the records that replaced some of its own are gone.
+        let is_orphaned = entry.copy.superseding_end > self.partition.log_end().0;
+        if is_orphaned
+            || sample.start < entry.start
+            || !self.has_tombstones_for(&entry.copy, entry.copy.end)
+        {
             self.begin_again(entry);
         }
         entry.start = sample.start;

@@ -8,11 +8,11 @@ use millrace_tests::cluster::backup::{
     reported_ms, restore_copy, set_interval, wait_for_recovery_point,
 };
 use millrace_tests::cluster::checks::backup_objects;
-use millrace_tests::cluster::committed;
 use millrace_tests::cluster::coverage::Effect;
 use millrace_tests::cluster::kinds::{Kind, Kinds};
 use millrace_tests::cluster::object_store::is_of_backup;
 use millrace_tests::cluster::run::run_with;
+use millrace_tests::cluster::{committed, stored};
 use millrace_tests::sweep::for_each_seed;
 
 use super::rig::Rig;
@@ -119,8 +119,8 @@ fn a_restored_partition_recognizes_a_retry_of_a_batch_in_its_remote_tier() {
 #[test]
 fn the_backup_keeps_a_batch_that_is_corrupt_on_the_only_replica() {
     let mut rig = backed_up(1);
-    rig.write(1);
-    // After a checkpoint, recovery does not read the batch.
+    rig.write(2);
+    // After a checkpoint, recovery keeps a corrupt batch that is not the last one.
     rig.cluster.pass(61_000);
     rig.stop(1);
     rig.flip_bit(1, 0, 100);
@@ -131,6 +131,8 @@ fn the_backup_keeps_a_batch_that_is_corrupt_on_the_only_replica() {
         rig.cluster.pass(1_000);
     }
     wait_for_backup(&rig);
+    let replica = stored::replica(&rig.cluster, BrokerId(1), &rig.place).unwrap();
+    assert_eq!(replica.log().corruption().corrupt_ranges().len(), 1);
     rig.cluster = restore_copy(&rig.cluster).0;
     rig.reconnect();
     rig.assert_nothing_lost();
