@@ -55,6 +55,7 @@ fn subject_of(ReportFailure { broker, kind, text }: &ReportFailure) -> (String, 
                 Some(("late", rest)) => return ("backup: was late".to_owned(), rest),
                 Some(("incomplete", rest)) => return ("backup: was incomplete".to_owned(), rest),
                 Some(("failed", rest)) => return ("backup: a round failed".to_owned(), rest),
+                Some(("lost", rest)) => return ("backup: a restore lost records".to_owned(), rest),
                 Some(("restore", rest)) => {
                     return (format!("backup: a load of broker {broker} failed"), rest);
                 }

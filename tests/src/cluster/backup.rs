@@ -28,6 +28,7 @@ const RECOVERY_POINT: &str = "millrace_backup_recovery_point_timestamp_seconds";
 const TIMELINE_STEP_MS: u64 = 25;
 /// So many cuts are restored before the faults begin, if they come within their time.
 const CALM_CUTS: usize = 4;
+const CONTROLLER_DELAY_MS_MAX: u64 = 80;
 /// Few cuts succeed between two faults, so one step in this many waits for one.
 const WAITS_ONE_IN: u64 = 4;
 const CUT_WAIT_MS_MAX: u64 = 3_000;
@@ -105,7 +106,10 @@ impl Backup {
                 io.sleep_until(io.now().after_ms(TIMELINE_STEP_MS)).await;
             }
         });
+        // More transactions are then decided and still lack their markers.
+        cluster.control.borrow_mut().answers_after_ms = cluster.draw(CONTROLLER_DELAY_MS_MAX);
         (0..CALM_CUTS).for_each(|_| backup.check_next_cut(cluster, CUT_WAIT_MS_MAX));
+        cluster.control.borrow_mut().answers_after_ms = 0;
         backup
     }
 

@@ -8,9 +8,8 @@ use std::collections::BTreeSet;
 use std::pin::pin;
 use std::rc::Rc;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
-use control_api::calls::ReportFailure;
-use control_api::failures::{BACKUP_PREFIX, FailureKind};
+use anyhow::{Result, anyhow, bail, ensure};
+use control_api::failures::BACKUP_PREFIX;
 use control_api::ids::LeaderEpoch;
 use control_api::share::PartitionId;
 use control_api::tiering::RemoteLog;
@@ -19,11 +18,12 @@ use wire::marker::{self, TransactionMarker};
 use wire::{Batch, BatchHeader, Records, stamp_offset_and_epoch};
 
 use super::lost::{is_lost, read_patiently};
+use super::monitor;
 use crate::io::objects::StoreError;
 use crate::io::{Io, Slice};
 use crate::log::remote::reader::RemoteReader;
 use crate::log::{AppendError, Offset, filler_with_sequence, trim_filler};
-use crate::messages::catalog::{BackupNames, Catalog, Entry, Piece};
+use crate::messages::catalog::{BackupNames, Catalog, Piece};
 use crate::partition::Partition;
 use crate::partition::routes::PartitionKey;
 use crate::shard::Shard;
@@ -188,12 +188,7 @@ impl<I: Io> Loader<I> {
             suppressed,
             "the restore from the backup waits; retrying"
         );
-        let report = ReportFailure {
-            broker: self.shard.broker,
-            kind: FailureKind::ObjectStore,
-            text: format!("{BACKUP_PREFIX}restore: {error}"),
-        };
-        let _ = self.shard.peers.call_controller(report).await;
+        monitor::send(&self.shard, format!("{BACKUP_PREFIX}restore: {error}")).await;
     }
 }
 
@@ -242,7 +237,7 @@ impl<I: Io> Load<'_, I> {
         }
         self.reach(copy.end, copy.last_epoch.unwrap_or(0), entry.start)
             .await?;
-        self.end_transactions(entry, marker_epoch).await?;
+        self.end_transactions(&entry.commits, marker_epoch).await?;
         log.flush().await?;
         ensure!(self.is_elected(), "another replica was elected");
         // Every later leader loads the same batches, so consumers need not wait for the followers.
@@ -308,12 +303,20 @@ impl<I: Io> Load<'_, I> {
         let store = &self.shard.partitions.remote.store;
         let name = self.plan.names.restore(self.plan.sequence);
         store.get(name, Some(0..1), |_| anyhow::Ok(())).await?;
-        store.metrics.gaps.inc();
-        tracing::error!(
-            partition = %self.partition.identity(), from = %self.partition.log_end(), %error,
-            "an object of the backup is lost; consumers skip its offsets"
-        );
+        self.report_loss(&error.to_string()).await;
         Ok(None)
+    }
+
+    async fn report_loss(&self, error: &str) {
+        let partition = self.partition.identity();
+        let from = self.partition.log_end();
+        self.shard.partitions.remote.store.metrics.gaps.inc();
+        tracing::error!(
+            %partition, %from, error,
+            "an object of the backup is lost; consumers skip its offsets, and open transactions are aborted"
+        );
+        let text = format!("{BACKUP_PREFIX}lost: {partition} has a gap at offset {from}: {error}");
+        monitor::send(self.shard, text).await;
     }
 
     async fn append_all(&self, bytes: &[u8], start: i64) -> Result<()> {
@@ -330,15 +333,19 @@ impl<I: Io> Load<'_, I> {
             let end = self.partition.log_end().0;
             if header.base_offset == end {
                 self.append(&batch).await?;
-            } else {
-                let rest = trim_filler(header, end).context("two batches overlap")?;
+            } else if header.last_offset() >= end
+                && let Some(rest) = trim_filler(header, end)
+            {
                 self.append_bytes(&rest).await?;
+            } else {
+                self.report_loss("abort markers took the offsets of the batch after a gap")
+                    .await;
             }
         }
         Ok(())
     }
 
-    /// Moves the log end up to `offset`, without records.
+    /// Moves the log end up to `offset`, without records. The markers of a short gap go beyond it.
     async fn reach(&self, offset: i64, epoch: i32, start: i64) -> Result<()> {
         let partition = self.partition;
         let first = Offset(offset.min(start));
@@ -351,19 +358,24 @@ impl<I: Io> Load<'_, I> {
             partition.follower().begin_at(first).await?;
         }
         while partition.log_end().0 < offset {
+            // The gap may have held an abort marker, and a later commit would include its records.
+            self.end_transactions(&[], epoch).await?;
             let from = partition.log_end().0;
             let end = offset.min(from + i64::from(i32::MAX));
+            if from >= end {
+                break;
+            }
             let filler: BatchHeader = filler_with_sequence(from..end, epoch, -1);
             self.append_bytes(&filler.to_bytes()).await?;
         }
         Ok(())
     }
 
-    /// Commits the transactions that were committed at the cut, and aborts the others.
-    async fn end_transactions(&self, entry: &Entry, leader_epoch: i32) -> Result<()> {
+    /// Commits the open transactions of these producers, and aborts the others.
+    async fn end_transactions(&self, commits: &[i64], leader_epoch: i32) -> Result<()> {
         for open in self.partition.log().producer_table().open_transactions() {
             let content = TransactionMarker {
-                commit: entry.commits.contains(&open.producer_id),
+                commit: commits.contains(&open.producer_id),
                 coordinator_epoch: NO_TRANSACTION_NUMBER,
             };
             let taken_ms = self.plan.catalog.cut.taken_ms;

@@ -107,7 +107,7 @@ pub(crate) async fn report_failure<I: Io>(shard: &Shard<I>, error: &str) {
 }
 
 /// If the report is lost, the next one is shown.
-async fn send<I: Io>(shard: &Shard<I>, text: String) {
+pub(super) async fn send<I: Io>(shard: &Shard<I>, text: String) {
     let report = ReportFailure {
         broker: shard.broker,
         kind: FailureKind::ObjectStore,

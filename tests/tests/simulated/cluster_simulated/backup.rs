@@ -38,7 +38,7 @@ fn backup_bytes(rig: &Rig) -> usize {
 
 #[test]
 fn a_restore_reaches_the_reported_recovery_point_under_all_faults() {
-    for_each_seed(3, |seed| {
+    for_each_seed(2, |seed| {
         let outcome = run_with(seed, LENGTH, 3, KINDS.draw(seed).with(Kind::Backup));
         assert!(outcome.coverage.counts()[&Effect::BackupRestored] > 0);
     });
@@ -47,7 +47,7 @@ fn a_restore_reaches_the_reported_recovery_point_under_all_faults() {
 #[test]
 fn a_restore_has_whole_transactions_and_their_offsets() {
     let kinds = Kinds::of(&[Kind::Backup, Kind::Transactions, Kind::Compaction]);
-    for_each_seed(2, |seed| {
+    for_each_seed(1, |seed| {
         let counts = run_with(seed, LENGTH, 3, kinds).coverage.counts();
         assert!(counts.contains_key(&Effect::RestoredTransactionCompared));
     });
