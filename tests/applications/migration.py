@@ -209,10 +209,10 @@ def run(version: str, _shared: Cluster, directory: Path) -> str:
         return real.AUTHORIZER + LISTENERS.format(secure=port + 3 + number, controller=controller, keystore=keystore)
 
     file = directory / "kafka.properties"
-    properties, *blocks = (block for heading in SECTIONS for block in code_blocks(f"127.0.0.1:{port + 4}", "", heading))
-    file.write_text(properties.replace("/etc/millrace/kafka-ca.pem", str(authority.cert)))
-    blocks = [block.replace("/etc/millrace/kafka.properties", str(file)) for block in blocks]
     with real.KafkaCluster(port, settings, version) as source, running_cluster(controllers=3, brokers=3) as cluster:
+        properties, *blocks = (block for heading in SECTIONS for block in code_blocks(f"127.0.0.1:{port + 4}", cluster.bootstrap, heading))
+        file.write_text(properties.replace("/etc/millrace/kafka-ca.pem", str(authority.cert)))
+        blocks = [block.replace("/etc/millrace/kafka.properties", str(file)) for block in blocks]
         try:
             return migrate(source, cluster, directory, blocks)
         except Exception as error:

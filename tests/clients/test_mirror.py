@@ -46,11 +46,11 @@ class Pair:
     def source_flags(self):
         return f"--source {self.source.bootstrap} --source-config {self.mirror_file}"
 
-    def start(self, name, records=10, options=""):
+    def start(self, name, records=10, options="", mirror_options=""):
         """Mirrors a new topic of that name, with one partition."""
         self.at_source(f"topic create {name} -p 1 {options}")
         self.write(name, records)
-        succeeded(self.mirror(f"create {name} {self.source_flags} --topic {name}.*"))
+        succeeded(self.mirror(f"create {name} {self.source_flags} --topic {name}.* {mirror_options}"))
         self.wait_for_copy(name)
 
     def write(self, topic, count):
@@ -161,7 +161,7 @@ def test_a_mirror_follows_its_source_and_is_writable_only_after_its_promotion(pa
 
 
 def test_expired_records_stop_a_partition_until_the_operator_skips_them(pair):
-    pair.start("expired")
+    pair.start("expired", mirror_options="--skip-expired=false")
     pair.pause("expired")
     pair.write("expired", 5)
     pair.write("expired", 5)
@@ -177,7 +177,7 @@ def test_expired_records_stop_a_partition_until_the_operator_skips_them(pair):
 
 
 def test_records_expire_also_in_a_partition_that_was_empty(pair):
-    pair.start("empty", records=0)
+    pair.start("empty", records=0, mirror_options="--skip-expired=false")
     pair.pause("empty")
     pair.write("empty", 10)
     pair.at_source("topic trim empty --before 6 --yes")
