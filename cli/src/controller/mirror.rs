@@ -174,6 +174,9 @@ pub(crate) struct Alterations {
     /// A properties file with the source's TLS and SASL settings, at this path on every broker
     #[arg(long, value_name = "FILE", value_parser = parse::path())]
     source_config: Option<PathBuf>,
+    /// Connect to the source without TLS and SASL
+    #[arg(long, conflicts_with = "source_config")]
+    no_source_config: bool,
     /// Copy the topics whose whole name matches; repeatable
     #[arg(long, value_name = "REGEX")]
     topic: Vec<String>,
@@ -202,6 +205,7 @@ impl Alterations {
         replace(&mut definition.filter.topics, self.topic);
         replace(&mut definition.filter.excluded_topics, self.exclude_topic);
         replace(&mut definition.filter.groups, self.group);
+        definition.client_config.take_if(|_| self.no_source_config);
         if let Some(path) = self.source_config {
             definition.client_config = Some(absolute_text(path)?);
         }

@@ -20,6 +20,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const FIRST_REPORT_TIME_MAX: Duration = Duration::from_secs(90);
+/// A report that comes sooner after a change may be from a round that began before it.
+const ROUND_TIME_USUAL: Duration = Duration::from_secs(2);
 const CUTS_TIME_MAX: Duration = Duration::from_secs(15);
 
 pub struct Mirrors<'a> {
@@ -54,17 +56,50 @@ impl<'a> Mirrors<'a> {
         Ok(())
     }
 
-    /// The copies stay. A filter only decides which topics are added.
+    /// The copies stay. A filter only decides which topics are added. A source that the brokers
+    /// cannot reach is refused.
     pub async fn alter(
         &self,
         name: &str,
         edit: impl FnOnce(&mut MirrorDefinition) -> Result<()>,
     ) -> Result<Answer> {
         self.require_handovers()?;
-        let mut definition = self.find(name).await?.mirror.definition;
-        edit(&mut definition)?;
-        self.apply(name, MirrorChange::alter(definition), "altered")
-            .await
+        let old = self.find(name).await?.mirror.definition;
+        let mut new = old.clone();
+        edit(&mut new)?;
+        let has_new_route =
+            new.bootstrap != old.bootstrap || new.client_config != old.client_config;
+        let answer = self
+            .apply(name, MirrorChange::alter(new), "altered")
+            .await?;
+        if has_new_route && let Some(reason) = self.wait_for_contact(name).await? {
+            self.change(name, MirrorChange::alter(old)).await?;
+            bail!("mirror {name} keeps its settings, because the new ones fail: {reason}");
+        }
+        Ok(answer)
+    }
+
+    /// Waits for a round that began after now. Returns why it has not reached the source.
+    async fn wait_for_contact(&self, name: &str) -> Result<Option<String>> {
+        let start = Instant::now();
+        let is_new =
+            |age_ms: u64| Duration::from_millis(age_ms) + ROUND_TIME_USUAL < start.elapsed();
+        let status = self
+            .wait(name, FIRST_REPORT_TIME_MAX, |it| {
+                it.report.is_some() && is_new(it.report_age_ms)
+            })
+            .await?;
+        let has_progress = status
+            .report
+            .as_ref()
+            .is_some_and(|it| it.progress.is_some());
+        if has_progress && is_new(status.progress_age_ms) {
+            return Ok(None);
+        }
+        let reason = status.report.and_then(|it| it.problems.into_iter().next());
+        Ok(Some(reason.unwrap_or_else(|| {
+            "no broker has reached the source".to_owned()
+        })))
     }
 
     /// Takes one step of a topic's reversal.
