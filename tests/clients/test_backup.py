@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import shutil
+import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -288,6 +289,24 @@ def test_the_size_of_the_store_follows_retention_and_compaction(objects, tmp_pat
         cluster.configure("backup.interval.ms=0")
         wait_until(lambda: stored_bytes(objects) == 0, "the deletion of the backup", 120, 0.5)
         assert keys(cluster, "events") == [events]
+
+
+def test_a_batch_that_is_corrupt_in_the_only_replica_stays_intact_in_the_backup(objects, tmp_path):
+    with BackupSite(tmp_path / "cluster", 9092, 1, {"tiered_store": objects}) as cluster:
+        cluster.start_with_backup()
+        cluster.create_topic("events", 1, ["segment.bytes=1048576"])
+        cluster.produce("events", range(120))
+        cluster.wait_for_backup()
+        cluster.kill("broker", 1, signal.SIGTERM)
+        with min(cluster.data.glob("broker-1/topics/events-*/0/*.log")).open("r+b") as segment:
+            segment.seek(350_000)
+            segment.write(b"damaged!")
+        cluster.start("broker")
+        # At 4 MiB the partition gets objects of its own, for which the log is read again.
+        cluster.produce("events", range(120, 240))
+        cluster.wait_for_backup()
+        cluster.restore_all()
+        assert keys(cluster, "events") == [list(range(240))]
 
 
 def is_claim(request):
