@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, Producer
+from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, Producer, ShareConsumer
 
 from cluster import ROOT
 from launcher import SECONDS_MAX, wait_until
@@ -107,6 +107,21 @@ def committed(client: Client, group: str = GROUP) -> dict[tuple[str, int], int]:
     request = [ConsumerGroupTopicPartitions(group)]
     found = polling.retry(lambda: client.admin.list_consumer_group_offsets(request)[group].result())
     return {(it.topic, it.partition): it.offset for it in found.topic_partitions}
+
+
+def take_jobs(client: Client, count: int) -> list[bytes]:
+    """The share group `workers` acknowledges at least so many records of `jobs`. Returns the first word of each."""
+    words: list[bytes] = []
+    with contextlib.closing(ShareConsumer({**client.config, "group.id": "workers"})) as worker:
+        worker.subscribe(["jobs"])
+
+        def has_enough() -> bool:
+            words.extend(it.value().split()[0] for it in worker.poll(0.2))
+            return len(words) >= count
+
+        wait_until(has_enough, "the jobs")
+        worker.commit_sync()
+    return words
 
 
 class Application:

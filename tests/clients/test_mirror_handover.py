@@ -6,11 +6,11 @@ import os
 import shutil
 
 import pytest
-from confluent_kafka import Producer, ShareConsumer
+from confluent_kafka import Producer
 from confluent_kafka.admin import AclBindingFilter
 
 from launcher import SECONDS_MAX, wait_until
-from mirror_sites import AUTHORIZER, Application, Record, Site
+from mirror_sites import AUTHORIZER, Application, Record, Site, take_jobs
 
 ANY_ACL = AclBindingFilter("ANY", None, "ANY", None, None, "ANY", "ANY")
 
@@ -73,24 +73,16 @@ def test_a_mirror_changes_no_permission_of_a_writable_topic(source, here):
 
 
 def test_a_share_group_continues_at_its_start_offset_after_a_promotion_and_a_rollback(source, here):
-    def work(site, count):
-        values = []
-        with contextlib.closing(ShareConsumer({**site.client.config, "group.id": "workers"})) as worker:
-            worker.subscribe(["jobs"])
-            wait_until(lambda: values.extend(it.value() for it in worker.poll(0.2)) or len(values) >= count, "the jobs")
-            worker.commit_sync()
-        return [value.split()[0] for value in values]
-
     source.do("group config workers --set share.auto.offset.reset=earliest")
     mirror(here, source, "jobs")
-    assert work(source, 10) == [b"old"] * 10
+    assert take_jobs(source.client, 10) == [b"old"] * 10
     fill(source, "jobs", b"waiting", 3)
     here.do("mirror promote main")
     fill(here, "jobs", b"new", 4)
-    assert work(here, 7) == [b"waiting"] * 3 + [b"new"] * 4
+    assert take_jobs(here.client, 7) == [b"waiting"] * 3 + [b"new"] * 4
     fill(here, "jobs", b"unread", 2)
     here.do(f"mirror rollback --source {source.addresses} --topic jobs --bootstrap {here.addresses} --yes")
-    assert work(source, 2) == [b"unread"] * 2
+    assert take_jobs(source.client, 2) == [b"unread"] * 2
 
 
 def test_a_rollback_checks_every_partition_first_and_respects_the_batch_limit(source, here):

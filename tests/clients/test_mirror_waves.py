@@ -7,7 +7,7 @@ import pytest
 import java_clients
 from cluster import ROOT, free_port
 from launcher import wait_until
-from mirror_sites import AUTHORIZER, Application, Client, Site, commands, committed
+from mirror_sites import AUTHORIZER, Application, Client, Record, Site, commands, committed, take_jobs
 
 sys.path.append(str(ROOT / "tests" / "conformance"))
 
@@ -15,7 +15,7 @@ import real  # noqa: E402
 
 PAGE = "migrating-from-kafka.md"
 WAVES = ["orders", "payments", "refunds"]
-KAFKA_SETTINGS = """authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
+SETTINGS = """authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 allow.everyone.if.no.acl.found=true
 transaction.state.log.num.partitions=1
 log.cleaner.dedupe.buffer.size=2097152
@@ -27,7 +27,8 @@ log.cleaner.dedupe.buffer.size=2097152
 def test_a_group_reads_each_record_once_through_three_waves_and_a_rollback(tmp_path):
     properties = tmp_path / "kafka.properties"
     properties.write_text("security.protocol=PLAINTEXT\n")
-    with real.Kafka(free_port(0, 2), settings=KAFKA_SETTINGS, heap="512m") as source, Site(tmp_path / "millrace", **AUTHORIZER) as site:
+    settings = SETTINGS + real.SHARE_GROUPS
+    with real.Kafka(free_port(0, 2), settings=settings, heap="512m") as source, Site(tmp_path / "millrace", **AUTHORIZER) as site:
         kafka, application = Client(source.bootstrap), Application()
 
         def steps(heading, topic="orders"):
@@ -67,6 +68,7 @@ def test_a_group_reads_each_record_once_through_three_waves_and_a_rollback(tmp_p
         application.work(kafka, ["payments"])
         assert "other records after the cut" in site.refusal(f"{rollback} --yes")
         site.do(delete)
+        wait_until(lambda: site.attempt(status).returncode == 0, "the report of late writes to end", every=0.3)
         site.do(create)
 
         move("refunds")
@@ -75,3 +77,13 @@ def test_a_group_reads_each_record_once_through_three_waves_and_a_rollback(tmp_p
         move("payments")
         application.consume(site.client, WAVES)
         assert "DENY" not in site.do("acl list").upper()
+
+        # Kafka leaves a drained share group's start offset before its last batch.
+        kafka.create("jobs")
+        site.do(f"group config workers --set share.auto.offset.reset=earliest --bootstrap {source.bootstrap}")
+        kafka.produce("jobs", [Record(None, b"old", partition=0)] * 10)
+        assert take_jobs(kafka, 10) == [b"old"] * 10
+        site.wait_for_copy(kafka, "jobs")
+        move("jobs")
+        site.client.produce("jobs", [Record(None, b"new", partition=0)])
+        assert take_jobs(site.client, 1) == [b"new"]
