@@ -123,7 +123,7 @@ impl LogCopy {
 pub(crate) struct BackupNames(String);
 
 /// What a name in the backup's directory stands for.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Listed {
     Shared(ObjectId),
     Base {

@@ -27,6 +27,8 @@ const ROUTINE_DELAYS: u64 = 30;
 /// What the listing of a partition's directory has shown.
 pub(super) struct Found {
     pub(super) dead: Vec<String>,
+    /// How many of the live objects it lacks.
+    pub(super) missing: usize,
     /// How many objects were written for a manifest that is not committed.
     later: usize,
 }
@@ -45,6 +47,7 @@ pub(super) async fn find_dead_objects<I: Io>(
         let page = tier.load_manifest(directory, page.id).await?;
         live.extend(page.objects.iter().map(|it| it.id));
     }
+    let mut unlisted = live.clone();
     let (mut dead, mut later, mut pace) = (Vec::new(), 0, Pace::default());
     for name in tier.store.list(directory.name()).await? {
         match parse_object(&name) {
@@ -52,11 +55,18 @@ pub(super) async fn find_dead_objects<I: Io>(
             Some((found, kind)) if !live.contains(&found) => {
                 dead.push(directory.object(found, kind));
             }
-            Some(_) | None => {}
+            Some((found, _)) => {
+                unlisted.remove(&found);
+            }
+            None => {}
         }
         pace.step().await;
     }
-    Ok(Found { dead, later })
+    Ok(Found {
+        dead,
+        missing: unlisted.len(),
+        later,
+    })
 }
 
 pub(super) struct Sweeper<I: Io> {
@@ -129,7 +139,7 @@ impl<I: Io> Sweeper<I> {
             return Ok(None);
         };
         let registration = shard.registration();
-        let Found { dead, later } = find_dead_objects(tier, &directory, &remote).await?;
+        let Found { dead, later, .. } = find_dead_objects(tier, &directory, &remote).await?;
         if registration != shard.registration() {
             return Ok(Some(1));
         }

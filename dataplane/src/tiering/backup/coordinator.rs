@@ -397,6 +397,28 @@ impl<I: Io> Coordinator<I> {
         sweep
             .run_if_due(&self.shard, &self.garbage, &self.working, round.sequence)
             .await;
+        for key in std::mem::take(&mut self.sweep.incomplete) {
+            self.copy_again(&round.cut.image, key).await;
+        }
+    }
+
+    /// For a partition whose objects are not all in the store. One that is behind keeps the rest.
+    async fn copy_again(&mut self, image: &MetadataImage, key: PartitionId) {
+        let entry = self.working.partitions.get_mut(&key);
+        let Some(entry) = entry.filter(|it| it.as_of == self.working.cut) else {
+            return;
+        };
+        let change = Change {
+            stored: std::mem::take(entry),
+            replaced: Vec::new(),
+        };
+        self.changes.insert(key, change);
+        let name = image.topics.get(&key.0).map_or("", |it| &it.name);
+        let text = format!(
+            "the store lacks an object of {name}-{}; copying it again",
+            key.1
+        );
+        monitor::report(&self.shard, &text).await;
     }
 
     /// The store's newest snapshot has no backup, so the objects of an earlier one are dead.

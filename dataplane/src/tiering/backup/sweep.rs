@@ -1,11 +1,14 @@
-//! Finds the objects of the backup that the stored catalog does not name.
+//! Finds the objects of the backup that the stored catalog does not name, and notices those
+//! that it names and the store lacks.
 //!
 //! Every later catalog continues the stored one. So an object that was written for it or an earlier
 //! one, and that it does not name, is dead for good.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::io::objects::StoreError;
+use control_api::share::PartitionId;
+
+use crate::io::objects::{Cause, StoreError};
 use crate::io::{Instant, Io};
 use crate::log::remote::format::parse_object;
 use crate::messages::catalog::{BackupNames, Catalog, GENERATION_RANDOM_BITS, Listed};
@@ -24,6 +27,8 @@ pub(super) struct Sweep {
     /// Without a backup, and after one empty listing, there is nothing to look for.
     is_empty: bool,
     turn: usize,
+    /// The partitions that were found to lack an object.
+    pub(super) incomplete: BTreeSet<PartitionId>,
 }
 
 impl Sweep {
@@ -61,11 +66,20 @@ impl Sweep {
         let restoring = shard.with_image(backup_config).restore_sequence;
         let listed = tier.store.list(names.directory()).await?;
         self.is_empty = listed.is_empty();
+        let present = BTreeSet::from_iter(listed.iter().filter_map(|it| BackupNames::parse(it)));
         let mut shared = BTreeSet::new();
         let mut bases = BTreeMap::new();
         let mut pace = Pace::default();
         for (key, entry) in &catalog.partitions {
             for copy in entry.copies() {
+                let base = copy.base.map(|it| Listed::Base {
+                    generation: it.generation,
+                    partition: *key,
+                });
+                let pieces = copy.pieces.iter().map(|it| Listed::Shared(it.object));
+                if !pieces.chain(base).all(|it| present.contains(&it)) {
+                    self.incomplete.insert(*key);
+                }
                 shared.extend(copy.pieces.iter().map(|it| it.object));
                 bases.extend(copy.base.map(|it| ((it.generation, *key), it)));
             }
@@ -103,7 +117,15 @@ impl Sweep {
         self.turn = first + LIVE_DIRECTORIES_PER_SWEEP;
         for ((generation, key), base) in bases.iter().skip(first).take(LIVE_DIRECTORIES_PER_SWEEP) {
             let directory = names.base(*generation, *key);
-            garbage.add(find_dead_objects(tier, &directory, base).await?.dead);
+            let missing = match find_dead_objects(tier, &directory, base).await {
+                Ok(found) => {
+                    garbage.add(found.dead);
+                    found.missing
+                }
+                Err(error) if matches!(error.cause, Cause::NotFound) => 1,
+                Err(error) => return Err(error),
+            };
+            self.incomplete.extend((missing > 0).then_some(*key));
         }
         Ok(())
     }

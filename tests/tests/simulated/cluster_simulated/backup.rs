@@ -137,3 +137,25 @@ fn the_backup_keeps_a_batch_that_is_corrupt_on_the_only_replica() {
     rig.reconnect();
     rig.assert_nothing_lost();
 }
+
+#[test]
+fn a_missing_object_is_uploaded_again() {
+    let mut rig = Rig::with_store(3);
+    rig.write(20);
+    set_interval(&rig.cluster, 1_000);
+    wait_for_backup(&rig);
+    rig.write(1);
+    rig.cluster.pass(20_000);
+    for suffix in [".data", ".records"] {
+        let is_victim = |name: &&String| is_of_backup(name) && name.ends_with(suffix);
+        let victim = objects(&rig).keys().find(is_victim).cloned().unwrap();
+        objects(&rig).remove(&victim);
+        rig.cluster.pass(10_000);
+        backup_objects::check_complete(&objects(&rig));
+        rig.write(1);
+        rig.cluster.pass(15_000);
+    }
+    rig.cluster = restore_copy(&rig.cluster).0;
+    rig.reconnect();
+    rig.assert_nothing_lost();
+}
