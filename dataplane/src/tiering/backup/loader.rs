@@ -3,7 +3,7 @@
 //! Every replica that loads a partition appends the same batches, so the next leader continues an
 //! interrupted load. Followers get the records by replication.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::rc::Rc;
@@ -61,6 +61,8 @@ struct Load<'a, I: Io> {
     id: PartitionId,
     partition: &'a Partition<I>,
     epoch: LeaderEpoch,
+    /// Whether an object was found lost since the last append.
+    follows_loss: Cell<bool>,
 }
 
 pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>) {
@@ -156,6 +158,7 @@ impl<I: Io> Loader<I> {
             id: (key.topic, key.partition.unsigned_abs()),
             partition: &partition,
             epoch: partition.epoch(),
+            follows_loss: Cell::new(false),
         };
         match Box::pin(load.run()).await {
             Ok(()) => drop(
@@ -310,6 +313,7 @@ impl<I: Io> Load<'_, I> {
     async fn report_loss(&self, error: &str) {
         let partition = self.partition.identity();
         let from = self.partition.log_end();
+        self.follows_loss.set(true);
         self.shard.partitions.remote.store.metrics.gaps.inc();
         tracing::error!(
             %partition, %from, error,
@@ -357,14 +361,14 @@ impl<I: Io> Load<'_, I> {
             }
             partition.follower().begin_at(first).await?;
         }
-        while partition.log_end().0 < offset {
-            // The gap may have held an abort marker, and a later commit would include its records.
+        // Lost batches may include an abort marker, and a later commit would include its records.
+        // Other gaps are those of compaction.
+        if self.follows_loss.take() && partition.log_end().0 < offset {
             self.end_transactions(&[], epoch).await?;
+        }
+        while partition.log_end().0 < offset {
             let from = partition.log_end().0;
             let end = offset.min(from + i64::from(i32::MAX));
-            if from >= end {
-                break;
-            }
             let filler: BatchHeader = filler_with_sequence(from..end, epoch, -1);
             self.append_bytes(&filler.to_bytes()).await?;
         }
