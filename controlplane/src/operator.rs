@@ -128,6 +128,7 @@ pub async fn ask(
             findings.warnings.extend(mirrors.warnings);
             findings.warnings.extend(balancer.warning.clone());
             findings.problems.extend(storage.problems);
+            (findings.problems).extend(tiering::restore_problem(&newest.image));
             findings.warnings.extend(storage.warnings);
             (findings.warnings).extend(configs::batch_limit_warning(&newest.image));
             findings.warnings.extend(match &transactions {

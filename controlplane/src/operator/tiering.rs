@@ -1,15 +1,24 @@
-//! Restores a deleted topic from the object store.
+//! Restores a deleted topic from the object store, and shows the restore of a whole cluster.
 
 use super::answers::{Answer, Form};
 use super::waiting::{ASK_TIME_MAX, metadata};
 use anyhow::{Context, bail, ensure};
+use config_tables::backup::BackupConfig;
 use control_api::calls::RestoreTopic;
 use control_api::client::ControlClient;
 use control_api::ids::TopicId;
+use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::tiering::TopicRestore;
 use serde_json::json;
+
+/// For `status`, until every partition of a restored cluster is loaded and has reached a new cut.
+pub(super) fn restore_problem(image: &MetadataImage) -> Option<String> {
+    let config = BackupConfig::resolve(image.broker_configs.get(&None));
+    let text = "the restore has not ended: brokers are loading records from the backup";
+    config.restore_sequence.map(|_| text.to_owned())
+}
 
 pub async fn restore_topic(
     client: &ControlClient,

@@ -188,7 +188,8 @@ impl<I: Io> Copier<'_, I> {
         // A new leader's high watermark may be below the end of the copy.
         let end = sample.end.min(self.partition.high_watermark().0);
         if let Some(kept) = self.divergence(&entry.copy) {
-            if kept == 0 && !accepts_total_loss {
+            // Nothing of the copy would stay. That of a tiered log starts at its remote end.
+            if kept <= sample.start && !accepts_total_loss {
                 return Err(Obstacle::TotalLoss);
             }
             tracing::error!(
