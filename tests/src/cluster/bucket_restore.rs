@@ -14,6 +14,8 @@ use super::by_id::Place;
 
 /// Simulated time within which a partition must be read.
 const READ_MS_MAX: u64 = 60_000;
+/// Then the controllers pause, so that the cluster makes no further claim.
+const ATTEMPTS_BEFORE_PAUSE: u32 = 5;
 
 /// Takes the store over as `restore --from-bucket` does, but does not wait for the cluster to stop.
 pub fn take_over(cluster: &Cluster) -> (MetadataImage, Restored) {
@@ -25,7 +27,13 @@ pub(super) fn take_snapshot_over(cluster: &Cluster) -> (Snapshot, Restored) {
     let (io, bucket) = (&cluster.clients, cluster.bucket.as_ref().unwrap());
     let store = bucket.access(io.clone()).store.unwrap();
     cluster.run(async {
+        let mut attempts = 0;
         loop {
+            attempts += 1;
+            // Checking many objects may take longer than the interval between two claims.
+            if attempts == ATTEMPTS_BEFORE_PAUSE {
+                cluster.control.borrow_mut().set_available(false);
+            }
             let mut snapshot = Snapshot::read(&*store, Some(&Secret::none()))
                 .await
                 .unwrap();
@@ -36,6 +44,9 @@ pub(super) fn take_snapshot_over(cluster: &Cluster) -> (Snapshot, Restored) {
             let taken = snapshot.take_over(&*store, io.random_u64(), io.wall_clock_ms());
             match taken.await {
                 Ok(restored_ms) => {
+                    if attempts >= ATTEMPTS_BEFORE_PAUSE {
+                        cluster.control.borrow_mut().set_available(true);
+                    }
                     let ends = snapshot.backup_ends();
                     let restored = Restored::with_backup(
                         &snapshot.image,
