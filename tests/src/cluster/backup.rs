@@ -199,6 +199,9 @@ fn load(cluster: &mut Cluster) -> BTreeMap<Place, RestoredLog> {
         cluster.set_configs(ConfigResource::Topic(place.id), &keeping);
     }
     let bucket = cluster.bucket.clone().unwrap();
+    bucket
+        .unread
+        .replace(bucket.objects.borrow().keys().cloned().collect());
     bucket.is_faulty.set(true);
     for _ in 0..cluster.draw(3) {
         cluster.pass(cluster.draw(1_000));
@@ -207,8 +210,11 @@ fn load(cluster: &mut Cluster) -> BTreeMap<Place, RestoredLog> {
         cluster.pass(cluster.draw(1_500));
         cluster.boot(victim);
     }
+    // A log may have thousands of tiny objects, and each failed request pauses its load.
+    let unread = || bucket.unread.borrow().len();
+    let progress = || usize::MAX - unread();
     for place in &places {
-        ask(cluster, place, async |client, epoch| {
+        committed::ask_while_advancing(cluster, place, progress, async |client, epoch| {
             client.end_of(place, epoch).await
         });
     }

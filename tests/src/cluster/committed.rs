@@ -41,11 +41,24 @@ pub(super) fn ask<T>(
     place: &Place,
     request: impl AsyncFn(&mut Client, i32) -> Option<T>,
 ) -> T {
-    let (mut customer, deadline) = (
-        cluster.customer(),
-        cluster.clients.now().after_ms(PATIENCE_MS),
-    );
+    ask_while_advancing(cluster, place, || 0, request)
+}
+
+/// The same, but its time starts again whenever `progress` grows.
+pub(super) fn ask_while_advancing<T>(
+    cluster: &Cluster,
+    place: &Place,
+    progress: impl Fn() -> usize,
+    request: impl AsyncFn(&mut Client, i32) -> Option<T>,
+) -> T {
+    let mut customer = cluster.customer();
+    let mut reached = progress();
+    let mut deadline = cluster.clients.now().after_ms(PATIENCE_MS);
     loop {
+        if progress() > reached {
+            reached = progress();
+            deadline = cluster.clients.now().after_ms(PATIENCE_MS);
+        }
         if let Some(result) = cluster.run(customer.ask_leader(place, async |client, leader| {
             request(client, leader.epoch).await
         })) {

@@ -1,7 +1,7 @@
 //! An object store whose requests fail, lose their responses, take effect late and return flipped bits.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -40,6 +40,8 @@ pub struct Bucket {
     control: Rc<RefCell<ControlPlane>>,
     pub objects: RefCell<Objects>,
     pub is_faulty: Cell<bool>,
+    /// A read removes its object from here.
+    pub unread: RefCell<BTreeSet<String>>,
     /// Every request takes seconds.
     pub is_slow: Cell<bool>,
     pub down_until: Cell<Instant>,
@@ -87,6 +89,7 @@ impl Bucket {
             control,
             objects: RefCell::default(),
             is_faulty: Cell::new(false),
+            unread: RefCell::default(),
             is_slow: Cell::new(false),
             down_until: Cell::default(),
             objects_max: Cell::new(usize::MAX),
@@ -202,6 +205,7 @@ impl ObjectStore for Connection {
             let object = objects.get(&name).ok_or(Cause::NotFound.error(&name))?;
             let range = range.map_or(0..object.len(), |it| it.start as usize..it.end as usize);
             let mut bytes = object[range].to_vec();
+            bucket.unread.borrow_mut().remove(&name);
             if bucket.is_faulty.get() && bucket.draw(FAULT_DRAWS) < 5 {
                 let position = bucket.draw(bytes.len() as u64) as usize;
                 bytes[position] ^= 1 << bucket.draw(8);
