@@ -63,6 +63,8 @@ pub(crate) struct LogCopy {
     /// Compaction may have removed records from the copy in favour of any below this offset.
     pub(crate) superseding_end: i64,
     pub(crate) begun_ms: i64,
+    /// The leader epoch in which it was begun.
+    pub(crate) begun_epoch: i32,
 }
 
 /// Batches of one partition in an object that it shares with others.
@@ -208,6 +210,7 @@ mod tests {
             cleaned: 20,
             superseding_end: 30,
             begun_ms: 5,
+            begun_epoch: 2,
         };
         let entry = Entry {
             start: 4,

@@ -120,8 +120,9 @@ impl Destination {
     /// Most topics without keys, whether or not their sources are tiered.
     fn tier_copies(&self) {
         let records = &self.source_work.records;
-        let is_wanted =
-            |it: &Place| it.partition == 0 && it.id.0[0] % 4 > 0 && !records.is_keyed(it);
+        let is_wanted = |it: &Place| {
+            it.partition == 0 && !it.id.0[0].is_multiple_of(4) && !records.is_keyed(it)
+        };
         let places = records.places().into_iter().filter(is_wanted);
         for copy in places.filter_map(|it| self.copy_of(&it)) {
             let control = self.cluster.control.borrow();

@@ -105,6 +105,12 @@ fn nothing_acknowledged_or_seen_is_lost_whichever_replica_leads() {
     sweep(12, 3);
 }
 
+/// The backup is behind while a compacted partition moves to a broker that never had the tombstone.
+#[test]
+fn a_deleted_key_stays_deleted_in_the_backup_of_a_moved_partition() {
+    assert!(run(3_238_148_319, LENGTH, 1, KINDS).acknowledged > 0);
+}
+
 #[test]
 fn one_seed_is_one_run() {
     assert_eq!(run(3, LENGTH, 1, KINDS), run(3, LENGTH, 1, KINDS));

@@ -243,7 +243,12 @@ impl<I: Io> Copier<'_, I> {
 
     /// Whether the log from `from` on still has every tombstone of the values in the copy.
     fn has_tombstones_for(&self, copy: &LogCopy, from: i64) -> bool {
-        let removed_end = self.partition.log().cleaner().removed_tombstones_end();
+        let cleaner = self.partition.log().cleaner();
+        let mut removed_end = cleaner.removed_tombstones_end();
+        // An earlier leader may have removed some before this replica copied its log.
+        if copy.begun_epoch != self.partition.leader_epoch() {
+            removed_end = removed_end.max(cleaner.copied_end());
+        }
         from <= self.sample.start || removed_end.0 <= from.max(copy.cleaned)
     }
 
@@ -286,6 +291,7 @@ impl<I: Io> Copier<'_, I> {
                 end: start,
                 cleaned: self.partition.log().cleaner().cleaned().0,
                 begun_ms: self.pass.shard.io.wall_clock_ms(),
+                begun_epoch: self.partition.leader_epoch(),
                 ..LogCopy::default()
             };
         }

@@ -96,6 +96,16 @@ impl<I: Io> Cleaner<'_, I> {
         }
     }
 
+    /// Batches below this offset may have been cleaned before this replica copied them.
+    #[doc(hidden)]
+    pub fn copied_end(&self) -> Offset {
+        self.status
+            .state
+            .borrow()
+            .copied_end
+            .min(self.log.log_end())
+    }
+
     /// Tombstones and commit markers below this offset may have been removed.
     #[doc(hidden)]
     pub fn removed_tombstones_end(&self) -> Offset {
