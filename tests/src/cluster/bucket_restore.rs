@@ -11,7 +11,9 @@ use wire::ErrorCode;
 
 use super::Cluster;
 use super::by_id::Place;
+use super::checks::tiers;
 
+const FIRST_SNAPSHOT_MS_MAX: u64 = 10_000;
 /// Simulated time within which a partition must be read.
 const READ_MS_MAX: u64 = 60_000;
 /// Then the controllers pause, so that the cluster makes no further claim.
@@ -70,6 +72,16 @@ pub fn replace_everything(cluster: &mut Cluster, restored: Restored) {
 
 /// For the end of a history. The old cluster goes on for a while after the takeover, and must delete nothing that the new one needs.
 pub fn check(cluster: &mut Cluster) {
+    // Faults may have interrupted every snapshot of a short history.
+    let bucket = cluster.bucket.clone().unwrap();
+    let deadline = cluster.clients.now().after_ms(FIRST_SNAPSHOT_MS_MAX);
+    while tiers::newest_snapshot(&bucket.objects.borrow()).is_none() {
+        assert!(
+            cluster.clients.now() < deadline,
+            "the healthy cluster stores no snapshot"
+        );
+        cluster.pass(100);
+    }
     let (image, restored) = take_over(cluster);
     let uploaded = cluster.places().into_iter().filter_map(|place| {
         let remote = image
