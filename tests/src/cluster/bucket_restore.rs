@@ -39,13 +39,15 @@ pub(super) fn take_snapshot_over(cluster: &Cluster) -> (Snapshot, Restored) {
             let mut snapshot = Snapshot::read(&*store, Some(&Secret::none()))
                 .await
                 .unwrap();
-            assert_eq!(
-                snapshot.unreadable_partitions(&*store).await,
-                Ok(Vec::new())
-            );
+
             let taken = snapshot.take_over(&*store, io.random_u64(), io.wall_clock_ms());
             match taken.await {
                 Ok(restored_ms) => {
+                    // Before the takeover, the running cluster may replace the snapshot.
+                    assert_eq!(
+                        snapshot.unreadable_partitions(&*store).await,
+                        Ok(Vec::new())
+                    );
                     if attempts >= ATTEMPTS_BEFORE_PAUSE {
                         cluster.control.borrow_mut().set_available(true);
                     }

@@ -117,7 +117,8 @@ impl<I: Io> Cleaner<'_, I> {
             .map(|it| it.delete_retention_ms);
         let now_ms = self.state.io.wall_clock_ms();
         let expired_end = state.expired_end(now_ms, retention_ms.unwrap_or(0));
-        expired_end.min(state.floor)
+        // The clock may have gone back since a pass removed some.
+        expired_end.max(state.oldest_pass_end())
     }
 
     /// Whether this replica or, as far as it knows, any other has ever been cleaned.

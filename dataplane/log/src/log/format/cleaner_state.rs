@@ -48,6 +48,11 @@ impl CleanerState {
         end.min(self.cleaned)
     }
 
+    /// That pass stands for all that have expired, if any has.
+    pub(crate) fn oldest_pass_end(&self) -> Offset {
+        self.passes.first().map_or(Offset(0), |(offset, _)| *offset)
+    }
+
     pub(crate) fn record_pass(&mut self, cleaned: Offset, now_ms: i64, retention_ms: u64) {
         self.cleaned = cleaned;
         self.accepted_floor = self.accepted_floor.max(cleaned);
