@@ -17,7 +17,7 @@ use std::str::FromStr;
 pub const CONFIG_KEY: &str = "mirror.handover";
 /// A line of a report's `waiting` list that starts with this blocks nothing.
 pub const NOTE_PREFIX: &str = "note: ";
-/// The sequence number of an import that removes offsets whoever has committed them.
+/// The sequence number of an import that also removes offsets that were committed locally.
 pub const CLEARING_SEQUENCE: u64 = u64::MAX;
 /// The leader epoch of an imported offset that is a share group's start offset.
 pub const SHARE_START_EPOCH: i32 = -2;

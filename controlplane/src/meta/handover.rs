@@ -7,7 +7,7 @@ use control_api::image::MetadataEvent;
 use control_api::message::ControlError;
 use control_api::mirror::{LastEpoch, MirrorState, MirroredTopic, NewMirroredTopic, StopReason};
 
-/// Gives each partition a new leader epoch. The cut is where it starts, whoever leads by then.
+/// Gives each partition a new leader epoch. The cut is its start offset, even after an election.
 pub(super) fn await_cuts(change: &mut Change, topic: TopicId) {
     let Some(mut record) = change.image.mirrors.topics.get(&topic).cloned() else {
         return;
