@@ -65,6 +65,10 @@ pub(crate) struct LogCopy {
     pub(crate) begun_ms: i64,
     /// The leader epoch in which it was begun.
     pub(crate) begun_epoch: i32,
+    /// The end of the last gap that the copy shares with an uncompacted log.
+    pub(crate) gaps_end: i64,
+    /// The log has lost records below this offset that the copy has, so they are not read again.
+    pub(crate) only_copy_end: i64,
 }
 
 /// Batches of one partition in an object that it shares with others.
@@ -211,6 +215,8 @@ mod tests {
             superseding_end: 30,
             begun_ms: 5,
             begun_epoch: 2,
+            gaps_end: 5,
+            only_copy_end: 3,
         };
         let entry = Entry {
             start: 4,

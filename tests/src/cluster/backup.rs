@@ -29,6 +29,7 @@ const TIMELINE_STEP_MS: u64 = 25;
 /// So many cuts are restored before the faults begin, if they come within their time.
 const CALM_CUTS: usize = 4;
 const CONTROLLER_DELAY_MS_MAX: u64 = 80;
+const LINK_DELAY_MS_MAX: u64 = 40;
 /// Few cuts succeed between two faults, so one step in this many waits for one.
 const WAITS_ONE_IN: u64 = 4;
 const CUT_WAIT_MS_MAX: u64 = 3_000;
@@ -88,7 +89,7 @@ pub fn restore_copy(cluster: &Cluster) -> (Cluster, Snapshot) {
 }
 
 impl Backup {
-    pub(super) fn start(cluster: &Cluster, work: &Rc<Work>) -> Backup {
+    pub(super) fn start(cluster: &Cluster, work: &Rc<Work>, has_transactions: bool) -> Backup {
         set_interval(cluster, 1_000 << (cluster.draw(4) / 3));
         let mut backup = Backup {
             work: work.clone(),
@@ -108,7 +109,10 @@ impl Backup {
         });
         // More transactions are then decided and still lack their markers.
         cluster.control.borrow_mut().answers_after_ms = cluster.draw(CONTROLLER_DELAY_MS_MAX);
+        let delivery_ms = has_transactions.then(|| cluster.draw(LINK_DELAY_MS_MAX));
+        narrow_links(cluster, delivery_ms);
         (0..CALM_CUTS).for_each(|_| backup.check_next_cut(cluster, CUT_WAIT_MS_MAX));
+        narrow_links(cluster, None);
         cluster.control.borrow_mut().answers_after_ms = 0;
         backup
     }
@@ -166,6 +170,15 @@ impl Backup {
             cluster.coverage.count(Effect::BackupRestoredTwice);
         }
         tracing::debug!("the restore is checked");
+    }
+}
+
+/// Between all brokers.
+fn narrow_links(cluster: &Cluster, delivery_ms: Option<u64>) {
+    for from in cluster.brokers() {
+        for to in cluster.brokers().filter(|it| *it != from) {
+            (cluster.simulation).narrow_link(&host(from), &host(to), delivery_ms);
+        }
     }
 }
 

@@ -159,7 +159,7 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     if kinds.has(Kind::SmallBudgets) {
         small_budgets::start(&cluster, &work, kinds.has(Kind::Transactions));
     }
-    let start_backup = || Backup::start(&cluster, &work);
+    let start_backup = || Backup::start(&cluster, &work, kinds.has(Kind::Transactions));
     let mut backup = kinds.has(Kind::Backup).then(start_backup);
     if kinds.has(Kind::Recycling) {
         cluster.pass(RECYCLING_WARM_UP_MS);

@@ -149,6 +149,8 @@ impl<I: Io> Pass<'_, I> {
             return unchanged(task, None);
         }
         let _pin = partition.mobility().pin();
+        // A slow read could otherwise copy a value, and arrive after its tombstone has expired.
+        let _hold = partition.log().cleaner().hold_tombstones();
         let is_sole = is_sole_replica(self.shard, key_of(task.sample.partition));
         let mut copier = Copier {
             pass: self,
@@ -259,6 +261,7 @@ impl<I: Io> Copier<'_, I> {
             && log.cleaner().superseding_end().0 <= from.max(self.sample.stable_end)
             && self.has_tombstones_for(copy, from)
             && !self.has_only_copy_after(from)
+            && copy.only_copy_end <= from
     }
 
     /// Whether the backup has batches from this offset on that are corrupt in the log.
@@ -423,6 +426,8 @@ impl<I: Io> Copier<'_, I> {
     /// have found corruption.
     fn note_read(&self, copy: &mut LogCopy, offsets: Range<i64>) -> Result<(), Obstacle> {
         let log = self.partition.log();
+        let gaps = self.source.take_gaps();
+        self.check_for_new_gaps(copy, offsets.start, &gaps)?;
         if !self.has_tombstones_for(copy, offsets.start) || self.has_only_copy_after(offsets.start)
         {
             return Err(Obstacle::Outdated);
@@ -436,7 +441,29 @@ impl<I: Io> Copier<'_, I> {
         if offsets.start < superseding_end {
             copy.superseding_end = copy.superseding_end.max(superseding_end);
         }
+        let copied_gaps = gaps.iter().filter(|it| it.start < offsets.end);
+        copy.gaps_end = copied_gaps.fold(copy.gaps_end, |end, it| end.max(it.end));
         Ok(())
+    }
+
+    /// Recovery replaces damaged batches of a sole replica with a gap. If the copy has them, a read
+    /// from `from` on must not replace its pieces.
+    fn check_for_new_gaps(
+        &self,
+        copy: &mut LogCopy,
+        from: i64,
+        gaps: &[Range<i64>],
+    ) -> Result<(), Obstacle> {
+        let is_new = |it: &&Range<i64>| it.start.max(from) < copy.end && it.end > copy.gaps_end;
+        let Some(gap) = gaps.iter().rfind(is_new) else {
+            return Ok(());
+        };
+        tracing::warn!(
+            partition = %self.partition.identity(), from = gap.start, to = gap.end,
+            "the log has a gap where the backup has records; the backup keeps them"
+        );
+        copy.only_copy_end = gap.end.min(copy.end);
+        Err(Obstacle::Outdated)
     }
 
     /// Takes one step in copying a compacted log again.

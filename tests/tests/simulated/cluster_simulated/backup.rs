@@ -1,19 +1,22 @@
 //! The continuous backup. `cluster/checks/restored.rs` has the invariants of a restore.
 
 use control_api::ids::{BrokerId, TopicId};
-use control_api::message::NewTopic;
+use control_api::message::{ConfigResource, NewTopic};
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
 use millrace_tests::cluster::backup::{
     reported_ms, restore_copy, set_interval, wait_for_recovery_point,
 };
+use millrace_tests::cluster::by_id::Place;
 use millrace_tests::cluster::checks::backup_objects;
+use millrace_tests::cluster::client::Client;
 use millrace_tests::cluster::coverage::Effect;
 use millrace_tests::cluster::kinds::{Kind, Kinds};
 use millrace_tests::cluster::object_store::is_of_backup;
 use millrace_tests::cluster::run::run_with;
-use millrace_tests::cluster::{committed, stored};
+use millrace_tests::cluster::{Cluster, committed, host, port, stored};
 use millrace_tests::sweep::for_each_seed;
+use wire::BatchBuilder;
 
 use super::rig::Rig;
 use super::tiering::{idempotent_batch, objects, offloaded, wait_for_local_start};
@@ -44,6 +47,43 @@ fn a_restore_reaches_the_reported_recovery_point_under_all_faults() {
     });
 }
 
+fn write_key(rig: &mut Rig, key: &str, value: Option<&[u8]>) {
+    let now_ms = rig.cluster.clients.wall_clock_ms();
+    let mut batch = BatchBuilder::new(now_ms);
+    batch.record(now_ms, Some(key.as_bytes()), value, &[]);
+    rig.produce(&batch.build());
+    rig.cluster.pass(10);
+}
+
+#[test]
+fn a_key_stays_deleted_if_its_tombstone_expires_during_the_upload_of_its_value() {
+    let mut rig = Rig::with_store(1);
+    let backoff = [("log.cleaner.backoff.ms", "100")];
+    (rig.cluster).set_configs(ConfigResource::Broker(None), &backoff);
+    rig.cluster.pass(15_000);
+    write_key(&mut rig, "deleted", Some(b"value"));
+    (0..7).for_each(|key| write_key(&mut rig, &key.to_string(), Some(&[0; 1_000])));
+    write_key(&mut rig, "deleted", None);
+    write_key(&mut rig, "last", Some(b"value"));
+    let bucket = rig.cluster.bucket.clone().unwrap();
+    bucket.is_slow.set(true);
+    set_interval(&rig.cluster, 1_000);
+    let is_read = |rig: &Rig| {
+        let replica = stored::replica(&rig.cluster, BrokerId(1), &rig.place).unwrap();
+        replica.mobility().is_pinned()
+    };
+    rig.wait_until("the upload begins", is_read);
+    let compaction = [("cleanup.policy", "compact"), ("delete.retention.ms", "0")];
+    (rig.cluster).set_configs(ConfigResource::Topic(rig.place.id), &compaction);
+    rig.wait_until("the upload ends", |rig| !is_read(rig));
+    bucket.is_slow.set(false);
+    wait_for_backup(&rig);
+    let (restored, _) = restore_copy(&rig.cluster);
+    let records = committed::read(&restored, &rig.place).records;
+    assert!(records.contains_key(&9));
+    assert!(!records.contains_key(&0) || records.contains_key(&8));
+}
+
 #[test]
 fn a_restore_has_whole_transactions_and_their_offsets() {
     let kinds = Kinds::of(&[Kind::Backup, Kind::Transactions, Kind::Compaction]);
@@ -53,19 +93,56 @@ fn a_restore_has_whole_transactions_and_their_offsets() {
     });
 }
 
+/// One partition with one replica.
+fn create_on(cluster: &Cluster, broker: i32, name: &str) -> Place {
+    let topic = NewTopic {
+        name: name.into(),
+        id: TopicId([broker as u8; 16]),
+        partitions: 1,
+        replication_factor: 1,
+        assignment: vec![vec![BrokerId(broker)]],
+        configs: Default::default(),
+    };
+    let place = Place {
+        id: topic.id,
+        topic: name.into(),
+        partition: 0,
+    };
+    let creation = MetaCommand::CreateTopics(vec![topic]);
+    cluster.control.borrow_mut().propose(&creation);
+    place
+}
+
+#[test]
+fn a_cut_has_no_output_without_its_input_although_one_broker_is_sampled_late() {
+    let rig = backed_up(3);
+    let cluster = &rig.cluster;
+    let input = create_on(cluster, 2, "input");
+    let output = create_on(cluster, 3, "output");
+    cluster.pass(1_000);
+    (cluster.simulation).narrow_link(&host(BrokerId(1)), &host(BrokerId(3)), Some(30));
+    let mut source = Client::of(cluster.clients.clone(), port(BrokerId(2)));
+    let mut sink = Client::of(cluster.clients.clone(), port(BrokerId(3)));
+    cluster.clients.spawn(async move {
+        loop {
+            let offset = source.produce("input", 0, b"in").await;
+            source.try_fetch_from("input", 0, offset).await.unwrap();
+            sink.produce("output", 0, b"out").await;
+        }
+    });
+    for _ in 0..3 {
+        wait_for_backup(&rig);
+        let ends = restore_copy(cluster).1.backup_ends();
+        let read = ends[&(input.id, 0)];
+        let written = ends[&(output.id, 0)];
+        assert!(0 < written && written <= read, "{written} of {read}");
+    }
+}
+
 #[test]
 fn a_busy_partition_is_backed_up_while_another_stays_unavailable() {
     let mut rig = backed_up(3);
-    let lone = NewTopic {
-        name: "lone".into(),
-        id: TopicId([2; 16]),
-        partitions: 1,
-        replication_factor: 1,
-        assignment: vec![vec![BrokerId(3)]],
-        configs: Default::default(),
-    };
-    let creation = MetaCommand::CreateTopics(vec![lone]);
-    rig.cluster.control.borrow_mut().propose(&creation);
+    let lone = create_on(&rig.cluster, 3, "lone");
     rig.write(1);
     wait_for_backup(&rig);
     rig.kill(3);
@@ -76,7 +153,7 @@ fn a_busy_partition_is_backed_up_while_another_stays_unavailable() {
     }
     assert!(reported_ms(&rig.cluster) <= killed_ms);
     let (restored, snapshot) = restore_copy(&rig.cluster);
-    let behind_since_ms = snapshot.backup().unwrap()[&(TopicId([2; 16]), 0)].behind_since_ms;
+    let behind_since_ms = snapshot.backup().unwrap()[&(lone.id, 0)].behind_since_ms;
     assert!(behind_since_ms.is_some_and(|ms| ms > 0));
     assert!(committed::read(&restored, &rig.place).end > 600);
 }
@@ -133,6 +210,26 @@ fn the_backup_keeps_a_batch_that_is_corrupt_on_the_only_replica() {
     wait_for_backup(&rig);
     let replica = stored::replica(&rig.cluster, BrokerId(1), &rig.place).unwrap();
     assert_eq!(replica.log().corruption().corrupt_ranges().len(), 1);
+    rig.cluster = restore_copy(&rig.cluster).0;
+    rig.reconnect();
+    rig.assert_nothing_lost();
+}
+
+#[test]
+fn the_backup_keeps_a_batch_that_recovery_has_replaced_with_a_gap() {
+    let mut rig = backed_up(1);
+    rig.write(3);
+    rig.cluster.pass(61_000);
+    rig.stop(1);
+    // In the length, so that the batch cannot stay as a corrupt range.
+    rig.flip_bit(1, 10, 9);
+    rig.start(1);
+    assert_eq!(rig.consume(0..30).len(), 20);
+    for _ in 0..20 {
+        rig.write(1);
+        rig.cluster.pass(1_000);
+    }
+    wait_for_backup(&rig);
     rig.cluster = restore_copy(&rig.cluster).0;
     rig.reconnect();
     rig.assert_nothing_lost();

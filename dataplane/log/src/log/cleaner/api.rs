@@ -4,7 +4,7 @@ use crate::io::Io;
 use crate::log::cleaner::job::{Job, Purpose};
 use crate::log::cleaner::pass;
 use crate::log::cleaner::plan::{Plan, is_past_max_lag};
-use crate::log::cleaner::status::CleanerStatus;
+use crate::log::cleaner::status::{CleanerStatus, TombstoneHold};
 use crate::log::cleaner::types::{CleanError, CleanerLimits, CleaningNeed, PassStats};
 use crate::log::format::cleaner_state::{CLEANER_FILE, CleanerState};
 use crate::log::handle::Log;
@@ -33,7 +33,14 @@ impl<I: Io> Log<I> {
     }
 }
 
-impl<I: Io> Cleaner<'_, I> {
+impl<'a, I: Io> Cleaner<'a, I> {
+    /// For a reader that must not see a value and then miss its tombstone. A pass that is running
+    /// only removes tombstones whose values are gone already.
+    #[doc(hidden)]
+    pub fn hold_tombstones(&self) -> TombstoneHold<'a> {
+        self.status.hold_tombstones()
+    }
+
     pub fn cleaning_need(&self) -> CleaningNeed {
         let config = self.log.config().compaction;
         config.map_or_else(CleaningNeed::default, |it| Plan::of(self.log, it).need)

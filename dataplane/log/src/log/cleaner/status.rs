@@ -19,7 +19,23 @@ pub(crate) struct CleanerStatus {
     pub(super) replicas_cleaned: Cell<Option<Offset>>,
     /// The first commit marker that the last pass kept although its records are gone.
     pub(super) first_obsolete_marker: Cell<Option<Offset>>,
+    /// While there are holds, the tombstones and markers from `held_from` on stay.
+    pub(super) holds: Cell<usize>,
+    pub(super) held_from: Cell<Offset>,
     pub(super) repair: RepairExchange,
+}
+
+/// Keeps the tombstones whose values the log still had when it was taken, until it is dropped.
+#[must_use]
+#[non_exhaustive]
+pub struct TombstoneHold<'a> {
+    status: &'a CleanerStatus,
+}
+
+impl Drop for TombstoneHold<'_> {
+    fn drop(&mut self) {
+        self.status.holds.update(|it| it - 1);
+    }
 }
 
 /// Between a rebuild and the stream from the leader.
@@ -49,6 +65,21 @@ impl CleanerStatus {
             .get()
             .min(state.floor)
             .min(state.accepted_floor)
+    }
+
+    pub(super) fn hold_tombstones(&self) -> TombstoneHold<'_> {
+        let cleaned = self.state.borrow().cleaned;
+        self.held_from.set(self.removable_end(cleaned));
+        self.holds.update(|it| it + 1);
+        TombstoneHold { status: self }
+    }
+
+    /// Lowers `end` to where a hold begins.
+    pub(super) fn removable_end(&self, end: Offset) -> Offset {
+        match self.holds.get() {
+            0 => end,
+            _ => end.min(self.held_from.get()),
+        }
     }
 
     pub(crate) fn planned_end(&self) -> Offset {

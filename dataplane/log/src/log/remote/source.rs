@@ -9,7 +9,7 @@ use wire::{BatchHeader, CRC_START};
 use super::format::Block;
 use super::reader::batches;
 use crate::io::Io;
-use crate::log::format::filler::filler;
+use crate::log::format::filler::{filler, is_filler};
 use crate::log::handle::Log;
 use crate::log::types::{Bound, Offset, ReadError};
 use crate::task::pace::give_way;
@@ -26,6 +26,8 @@ pub struct BatchSource<'a, I: Io> {
     /// Objects end with the segments, so that they expire with them.
     follows_segments: bool,
     skipped_ranges: Cell<u64>,
+    /// The offsets without records that were read from an uncompacted log.
+    gaps: RefCell<Vec<Range<i64>>>,
     /// The producers whose last transactional batch so far is no marker.
     open_producers: RefCell<BTreeSet<i64>>,
 }
@@ -37,6 +39,7 @@ impl<'a, I: Io> BatchSource<'a, I> {
             skips_corruption: is_sole_replica,
             follows_segments: log.config().compaction.is_none(),
             skipped_ranges: Cell::new(0),
+            gaps: RefCell::default(),
             open_producers: RefCell::default(),
         }
     }
@@ -48,6 +51,11 @@ impl<'a, I: Io> BatchSource<'a, I> {
     /// How many corrupt ranges it has replaced since the last call.
     pub fn take_skipped_ranges(&self) -> u64 {
         self.skipped_ranges.take()
+    }
+
+    /// The gaps that it has read since the last call. Those of a compacted log do not count.
+    pub fn take_gaps(&self) -> Vec<Range<i64>> {
+        self.gaps.take()
     }
 
     /// Where an object that starts at this offset must end.
@@ -127,24 +135,36 @@ impl<'a, I: Io> BatchSource<'a, I> {
         let bytes = &object[start..];
         let mut max_timestamp = -1;
         let mut checked = 0;
+        let mut records_end = offsets.start.0;
         // Batches that came from memory were not verified by the read.
         for (header, batch) in batches(bytes) {
             if crc32c::crc32c(&bytes[batch.start + CRC_START..batch.end]) != header.crc {
                 break;
             }
             note_transaction(&mut self.open_producers.borrow_mut(), &header);
+            if !is_filler(&header) {
+                self.note_gap(records_end..header.base_offset);
+                records_end = header.last_offset() + 1;
+            }
             max_timestamp = header.max_timestamp.max(max_timestamp);
             checked = batch.end;
         }
         if checked < bytes.len() {
             return Err(ReadError::Damaged(offsets.start));
         }
+        self.note_gap(records_end..next.0);
         Ok((!bytes.is_empty()).then(|| Block {
             end: next,
             bytes: bytes.len() as u32,
             crc: crc32c::crc32c(bytes),
             max_timestamp,
         }))
+    }
+
+    fn note_gap(&self, offsets: Range<i64>) {
+        if self.follows_segments && !offsets.is_empty() {
+            self.gaps.borrow_mut().push(offsets);
+        }
     }
 
     /// One read of the log. Returns the offset after what it has appended.

@@ -154,6 +154,51 @@ fn a_tombstone_waits_for_its_retention_and_for_the_floor_across_restarts() {
     }
 }
 
+/// A value, its tombstone at offset 1, and another key.
+async fn log_with_a_tombstone(io: &SimIo) -> Log<SimIo> {
+    let log = open(io, compacted()).await;
+    fill_segments(io, &log, [1]).await;
+    append(&log, &keyed(io.wall_clock_ms(), [1], None).build()).await;
+    fill_segments(io, &log, [2]).await;
+    log
+}
+
+#[test]
+fn a_tombstone_stays_for_a_reader_that_may_have_seen_its_value() {
+    let world = simulation(1);
+    let io = world.boot(HOST);
+    io.run(async {
+        let log = log_with_a_tombstone(&io).await;
+        let early = log.cleaner().hold_tombstones();
+        clean(&log).await;
+        expire_tombstones(&world, &log);
+        let late = log.cleaner().hold_tombstones();
+        assert!(!log.cleaner().cleaning_need().is_due);
+        clean(&log).await;
+        assert_eq!(offsets(&log).await, [1, 2]);
+        drop((early, late));
+        let _after_the_value = log.cleaner().hold_tombstones();
+        assert_eq!(clean(&log).await.removed_tombstones, 1);
+    })
+    .unwrap();
+}
+
+#[test]
+fn a_removed_tombstone_is_still_reported_after_the_clock_has_gone_back() {
+    let world = simulation(1);
+    let io = world.boot(HOST);
+    io.run(async {
+        let log = log_with_a_tombstone(&io).await;
+        clean(&log).await;
+        expire_tombstones(&world, &log);
+        assert_eq!(clean(&log).await.removed_tombstones, 1);
+        world.move_wall_clock(-DELETE_RETENTION_MS);
+        log.cleaner().forget_cleaning_from(Offset(0));
+        assert!(log.cleaner().removed_tombstones_end() > Offset(1));
+    })
+    .unwrap();
+}
+
 struct Committed(Cell<Offset>);
 
 impl LogOwner for Committed {
