@@ -11,10 +11,13 @@ mod mirror_failback;
 mod mirror_records;
 mod mirror_reverse;
 mod mirror_rollback;
+mod optional;
 mod serve;
 
+pub(crate) use self::admin::on_runtime;
 use self::args::{Command, CommandLine};
 pub(crate) use self::credentials::CredentialArgs;
+pub(crate) use self::optional::{Controllers, OptionalControllers};
 use crate::server_args::Server;
 use clap::CommandFactory;
 use process_support::logging::LogFormat;

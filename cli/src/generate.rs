@@ -3,6 +3,7 @@
 use crate::output;
 use anyhow::{Context, Result};
 use clap::{Arg, ArgAction, Subcommand};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 const INTRODUCTION: &str = "# Command-line reference
@@ -13,6 +14,10 @@ Every program and subcommand also prints its options with `--help`. A program ex
 message on stderr on failure. [Configuration](configuration.md) describes the settings of the two servers.
 
 ";
+
+const TABLE_HEAD: &str = "\n| Argument | Description |\n|---|---|\n";
+/// An option that so many commands have is described once.
+const COMMON_USES_MIN: usize = 20;
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
@@ -25,7 +30,7 @@ pub(crate) enum Command {
     Markdown,
 }
 
-pub(crate) fn run(command: Command, programs: [clap::Command; 4]) -> Result<()> {
+pub(crate) fn run(command: Command, mut programs: [clap::Command; 4]) -> Result<()> {
     match command {
         Command::Man { directory } => {
             let failed = || format!("cannot write man pages to {}", directory.display());
@@ -41,17 +46,42 @@ pub(crate) fn run(command: Command, programs: [clap::Command; 4]) -> Result<()> 
                 let name = program.get_name();
                 page += &format!("- [`{name}`](#{name})\n");
             }
-            for mut program in programs {
-                program.build();
-                section(&mut page, &program, &[], &[]);
+            programs.iter_mut().for_each(clap::Command::build);
+            let common = common_rows(&programs);
+            page += "\n## Common options\n\nEach command names those that it takes.\n";
+            page += TABLE_HEAD;
+            page.extend(common.iter().cloned());
+            for program in &programs {
+                section(&mut page, program, &[], &[], &common);
             }
             output::write(page.as_bytes())
         }
     }
 }
 
+/// The rows of the options that many commands have, such as the connection flags.
+fn common_rows(programs: &[clap::Command]) -> BTreeSet<String> {
+    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+    let mut commands = Vec::from_iter(programs);
+    while let Some(command) = commands.pop() {
+        let is_option = |it: &&Arg| is_documented(it) && it.get_long().is_some();
+        for arg in command.get_arguments().filter(is_option) {
+            *counts.entry(row(arg)).or_default() += 1;
+        }
+        commands.extend(command.get_subcommands());
+    }
+    counts.retain(|_, count| *count >= COMMON_USES_MIN);
+    counts.into_keys().collect()
+}
+
 /// Appends a command and its subcommands. `inherited` are the global options that an enclosing section lists.
-fn section(page: &mut String, command: &clap::Command, parents: &[&str], inherited: &[&Arg]) {
+fn section(
+    page: &mut String,
+    command: &clap::Command,
+    parents: &[&str],
+    inherited: &[&Arg],
+    common: &BTreeSet<String>,
+) {
     let path = [parents, &[command.get_name()]].concat();
     let level = if parents.is_empty() { "##" } else { "###" };
     *page += &format!("\n{level} {}\n\n", path.join(" "));
@@ -67,9 +97,15 @@ fn section(page: &mut String, command: &clap::Command, parents: &[&str], inherit
         .get_arguments()
         .filter(|arg| is_documented(arg))
         .partition(|arg| is_inherited(arg));
-    if !own.is_empty() {
-        *page += "\n| Argument | Description |\n|---|---|\n";
-        page.extend(own.iter().map(|arg| row(arg)));
+    let is_common = |arg: &&&Arg| common.contains(&row(arg));
+    let rows = Vec::from_iter(own.iter().filter(|it| !is_common(it)).map(|it| row(it)));
+    if !rows.is_empty() {
+        *page += TABLE_HEAD;
+        page.extend(rows);
+    }
+    let flags = own.iter().filter(is_common).filter_map(|it| it.get_long());
+    if let Some(flags) = listed("[Common options](#common-options)", flags) {
+        *page += &format!("\n{}.\n", flags.replace(" `", " `--"));
     }
     if !shared.is_empty() {
         *page += &format!(
@@ -81,7 +117,7 @@ fn section(page: &mut String, command: &clap::Command, parents: &[&str], inherit
     let inherited: Vec<&Arg> = inherited.iter().chain(global).copied().collect();
     for subcommand in command.get_subcommands() {
         if !subcommand.is_hide_set() && subcommand.get_name() != "help" {
-            section(page, subcommand, &path, &inherited);
+            section(page, subcommand, &path, &inherited, common);
         }
     }
 }

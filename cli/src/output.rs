@@ -7,6 +7,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::Value;
 use std::fmt::{self, Display};
 use std::io::{ErrorKind, Write, stderr, stdout};
+use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 /// The reader of stdout has exited, as `head` does. The command ends quietly.
 #[derive(Debug)]
@@ -20,11 +21,18 @@ impl Display for StdoutClosed {
 
 impl std::error::Error for StdoutClosed {}
 
+/// `width` counts terminal columns.
 pub(crate) fn shorten(text: String, width: usize) -> String {
-    match text.chars().count() > width {
-        true => text.chars().take(width - 1).chain(['…']).collect(),
-        false => text,
+    if text.width() <= width {
+        return text;
     }
+    let mut left = width - 1;
+    let fits = |it: &char| {
+        let rest = left.checked_sub(it.width().unwrap_or(0));
+        left = rest.unwrap_or(0);
+        rest.is_some()
+    };
+    text.chars().take_while(fits).chain(['…']).collect()
 }
 
 /// How a command prints its result.

@@ -4,8 +4,8 @@ use crate::controller::embedded::{self, Embedded};
 use crate::output::{self, StdoutClosed};
 use crate::target::Sources;
 use crate::{
-    acl, clients, cluster, dev, generate, group, partition, profile, quota, top, topic,
-    transaction, user,
+    acl, clients, cluster, dev, generate, group, log_level, partition, profile, quota,
+    support_bundle, top, topic, transaction, user,
 };
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -34,13 +34,16 @@ enum Command {
     /// Run a cluster on this machine, for development and tests
     Dev(dev::Arguments),
     /// Manage topics, and produce and consume records
+    #[command(alias = "topics")]
     Topic(topic::Arguments),
     /// Inspect and manage consumer groups
+    #[command(alias = "groups")]
     Group(group::Arguments),
     /// Elect leaders, and move single partitions
+    #[command(alias = "partitions")]
     Partition(partition::Arguments),
     /// List and abort transactions
-    #[command(alias = "transaction")]
+    #[command(aliases = ["txns", "transaction", "transactions"])]
     Txn(transaction::Arguments),
     /// Inspect the cluster and change its configs, through its brokers
     Cluster(cluster::Arguments),
@@ -51,14 +54,22 @@ enum Command {
     Top(top::Arguments),
     #[command(flatten)]
     Embedded(Box<Embedded>),
+    /// Show or change the log levels of running servers
+    #[command(alias = "log-levels")]
+    LogLevel(log_level::Arguments),
+    /// Write an archive with the cluster's state, configs and logs, without secrets or records
+    SupportBundle(support_bundle::Arguments),
     /// Manage client quotas
+    #[command(alias = "quotas")]
     Quota(quota::Arguments),
     /// Manage the users that log in with SCRAM or PLAIN
+    #[command(alias = "users")]
     User(user::Arguments),
     /// Manage access control lists
+    #[command(alias = "acls")]
     Acl(Box<acl::Arguments>),
     /// Manage connection profiles
-    #[command(subcommand)]
+    #[command(subcommand, alias = "profiles")]
     Profile(profile::Command),
     /// Print a shell completion script
     Completions {
@@ -95,7 +106,7 @@ pub fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match run(cli.command, &sources) {
+    match run(cli, &sources) {
         Ok(status) => status,
         Err(error) if error.is::<StdoutClosed>() => ExitCode::SUCCESS,
         Err(error) => {
@@ -105,13 +116,15 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn run(command: Command, sources: &Sources) -> anyhow::Result<ExitCode> {
-    let result = match command {
+fn run(cli: Cli, sources: &Sources) -> anyhow::Result<ExitCode> {
+    let result = match cli.command {
         Command::Embedded(command) => return embedded::run(*command, sources),
         Command::Partition(arguments) => partition::run(arguments, sources),
         Command::Txn(arguments) => transaction::run(arguments, sources),
         Command::Clients(arguments) => clients::run(arguments, sources),
         Command::Top(arguments) => top::run(arguments, sources),
+        Command::LogLevel(arguments) => log_level::run(arguments, sources),
+        Command::SupportBundle(arguments) => support_bundle::run(arguments, cli.profile.as_deref()),
         Command::Quota(arguments) => quota::run(arguments, sources),
         Command::Profile(command) => profile::run(command),
         Command::Dev(arguments) => dev::run(arguments),

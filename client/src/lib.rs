@@ -18,6 +18,7 @@ pub mod connections;
 pub mod error;
 pub mod groups;
 pub mod handshake;
+mod loggers;
 pub mod metadata;
 pub mod offsets;
 mod properties;

@@ -4,8 +4,9 @@ use crate::admission::{Budget, LargeOwner, largest_owners};
 use crate::handlers::Backend;
 use crate::node::Node;
 use crate::offsets::OffsetsState;
-use control_api::inspection::{Inspected, Inspection, StateOwner};
+use control_api::inspection::{Inspected, Inspection, LogLevel, StateOwner};
 use control_api::message::ControlError;
+use process_support::log_levels::{self, Changes};
 use std::sync::Arc;
 
 const OWNERS_MAX: usize = 50;
@@ -25,7 +26,26 @@ pub(crate) async fn answer(
             };
             node.run_blocking(find).await
         }
+        Inspection::LogLevels(settings) => {
+            if !settings.is_empty() {
+                change_log_levels(&settings);
+            }
+            let levels = log_levels::current().into_iter();
+            let levels = levels.map(|(logger, level)| LogLevel::new(logger, Some(level)));
+            Ok(Inspected::LogLevels(levels.collect()))
+        }
         _ => Err(ControlError::UnsupportedVersion),
+    }
+}
+
+/// The caller notices a failure by the levels in the response.
+fn change_log_levels(settings: &[LogLevel]) {
+    let mut changes = Changes::default();
+    let mut settings = settings.iter();
+    let added = settings.try_for_each(|it| changes.add(&it.logger, it.level.as_deref()));
+    match added.and_then(|()| changes.apply()) {
+        Ok(()) => tracing::info!(target: "control_api::audit", %changes, "changed the log level"),
+        Err(error) => tracing::warn!(error, "cannot change the log level"),
     }
 }
 

@@ -182,6 +182,15 @@ groups:
         annotations:
           summary: "The 99th percentile of produce latency on {{ $labels.instance }} is above one second."
           runbook: docs/troubleshooting.md#millraceproducelatencyhigh
+      - alert: MillraceDiskFillingUp
+        expr: >-
+          millrace_disk_available_bytes >= 0
+          and (millrace_disk_available_bytes == 0 or predict_linear(millrace_disk_available_bytes[1h], 4 * 3600) < 0)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full, or will be within four hours."
+          runbook: docs/troubleshooting.md#millracediskfillingup
       - alert: MillraceFileDescriptorsLow
         expr: process_open_fds{job=~"millrace-.*"} / process_max_fds > 0.8
         for: 5m

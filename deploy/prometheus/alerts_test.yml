@@ -274,6 +274,18 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceProduceLatencyHigh",cluster="bad"}', value: 1}]
+  - name: MillraceDiskFillingUp
+    interval: 1m
+    input_series:
+      - {series: 'millrace_disk_available_bytes{cluster="bad",instance="1"}', values: 1000-10x30}
+      - {series: 'millrace_disk_available_bytes{cluster="good",instance="2"}', values: 1000-1x30}
+      - {series: 'millrace_disk_available_bytes{cluster="good",instance="3"}', values: -1x30}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: MillraceDiskFillingUp, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceDiskFillingUp",cluster="bad"}', value: 1}]
   - name: MillraceFileDescriptorsLow
     interval: 1m
     input_series:

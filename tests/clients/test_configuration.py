@@ -139,7 +139,7 @@ def test_a_missing_or_invalid_argument_is_named(tmp_path, command, words):
     [
         (BROKER, "# Kafka\nlog.dirs=/var/lib/kafka", "line 2: `log.dirs` is a Kafka setting: use `data`"),
         (BROKER, "node.id = 1", "use `id`"),
-        (BROKER, "log_retention_hours = 1", "configs set log.retention.ms="),
+        (BROKER, "log_retention_hours = 1", "cluster config --set log.retention.ms="),
         (BROKER, "offsets.retention.minutes = 1", "`offsets_retention_minutes` in the controllers' files"),
         (BROKER, "ssl.key.password=hidden", "strings in quotes"),
         (BROKER, "ssl.keystore.key=hidden", "PEM or PKCS12 files"),

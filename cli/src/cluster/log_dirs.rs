@@ -1,5 +1,6 @@
 //! `millrace cluster log-dirs`: the sizes of disks and replicas.
 
+use crate::model::size;
 use crate::output::Format;
 use anyhow::{Result, anyhow};
 use clap::Args;
@@ -34,8 +35,10 @@ pub(super) async fn run(client: &mut Client, options: &Options, format: Format) 
         "log_bytes",
         "usable_bytes",
         "total_bytes",
+        "remote_bytes",
     ]);
-    let mut replicas = Table::new(&["broker", "topic", "partition", "bytes"]);
+    let mut replicas = Table::new(&["broker", "topic", "partition", "bytes", "remote_bytes"]);
+    let remote = size::remote_by_partition(client, &metadata).await?;
     let partitions = metadata.topics.values().flat_map(|it| it.values());
     let holders: BTreeSet<_> = partitions.flat_map(|it| &it.replicas).collect();
     let down = (holders.into_iter()).filter(|id| !metadata.brokers.contains_key(id));
@@ -46,17 +49,29 @@ pub(super) async fn run(client: &mut Client, options: &Options, format: Format) 
             Vec::new()
         });
         for dir in described {
+            // A partition has one copy in the store, which counts for its leader.
+            let led = dir.sizes.keys().filter(|(topic, index)| {
+                metadata.leader(topic, *index).is_ok_and(|it| it == address)
+            });
             dirs.row([
                 json!(id),
                 json!(dir.path),
                 json!(dir.sizes.len()),
-                json!(dir.sizes.values().copied().fold(0, i64::saturating_add)),
+                json!(size::sum(dir.sizes.values().copied())),
                 json!(dir.usable_bytes),
                 json!(dir.total_bytes),
+                json!(size::sum(led.filter_map(|it| remote.get(it).copied()))),
             ]);
-            for ((topic, partition), bytes) in dir.sizes {
-                if options.replicas || options.topic.contains(&topic) {
-                    replicas.row([json!(id), json!(topic), json!(partition), json!(bytes)]);
+            for (key, bytes) in &dir.sizes {
+                let (topic, partition) = key;
+                if options.replicas || options.topic.contains(topic) {
+                    replicas.row([
+                        json!(id),
+                        json!(topic),
+                        json!(partition),
+                        json!(bytes),
+                        json!(remote.get(key)),
+                    ]);
                 }
             }
         }

@@ -5,6 +5,7 @@ mod status;
 
 use crate::client_options::ClientOptions;
 use crate::configs::{self, ConfigOptions};
+use crate::controller::OptionalControllers;
 use crate::target::{Access, Sources};
 use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
@@ -20,10 +21,10 @@ pub(crate) struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Show the brokers, the controllers and the partition counts. Exit with status 1 if a broker is fenced, a controller is
-    /// unreachable, or a partition is offline or under-replicated
+    /// Show the verdict, the brokers and the controllers, through a broker. Exit with status 1 if the cluster is not well, and
+    /// also if a partition is under-replicated
     #[command(aliases = ["health", "info"])]
-    Status,
+    Status(OptionalControllers),
     /// Show or change the broker configs, without a restart
     Config {
         /// Only this broker [default: the cluster-wide values]
@@ -40,18 +41,22 @@ enum Command {
 pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {
     let Arguments { command, client } = arguments;
     let access = match &command {
-        Command::Status | Command::LogDirs(_) => Access::Read,
+        Command::Status(_) | Command::LogDirs(_) => Access::Read,
         Command::Config { options, .. } => options.access(),
     };
-    client.run(sources, access, async |client, _, format| match &command {
-        Command::Status => status::run(client, format).await,
-        Command::Config { broker, options } => {
-            ensure!(
-                broker.is_some() || !options.all,
-                "only a broker knows the defaults: add --broker"
-            );
-            configs::run(client, Resource::Broker(*broker), options, format).await
-        }
-        Command::LogDirs(options) => log_dirs::run(client, options, format).await,
-    })
+    client.run(
+        sources,
+        access,
+        async |client, cluster, format| match &command {
+            Command::Status(controllers) => status::run(client, cluster, controllers, format).await,
+            Command::Config { broker, options } => {
+                ensure!(
+                    broker.is_some() || !options.all,
+                    "only a broker knows the defaults: add --broker"
+                );
+                configs::run(client, Resource::Broker(*broker), options, format).await
+            }
+            Command::LogDirs(options) => log_dirs::run(client, options, format).await,
+        },
+    )
 }

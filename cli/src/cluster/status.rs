@@ -1,88 +1,72 @@
-//! `millrace cluster status`: the health of a cluster, as far as a broker can tell a Kafka client.
+//! `millrace cluster status`: the verdict, the brokers and the controllers, through a broker.
 
-use crate::output::Format;
-use crate::voters::{self, UNREACHABLE, Voter};
-use anyhow::{Context, Result, ensure};
-use controlplane::operator::Table;
-use kafka_client::error::{check, is_denied};
-use kafka_client::{Client, address_of};
+use crate::controller::OptionalControllers;
+use crate::model::health::BrokersView;
+use crate::output::{self, Format};
+use crate::target::Identity;
+use anyhow::{Result, bail, ensure};
+use controlplane::operator::{Health, Table};
+use kafka_client::Client;
+use kafka_client::error::is_denied;
+use kafka_client::metadata::Metadata;
 use serde_json::json;
-use wire::messages::describe_cluster::DescribeClusterRequest;
 
-pub(super) async fn run(client: &mut Client, format: Format) -> Result<()> {
-    let mut problems = Vec::new();
+pub(super) async fn run(
+    client: &mut Client,
+    cluster: &Identity,
+    controllers: &OptionalControllers,
+    format: Format,
+) -> Result<()> {
     let metadata = client.metadata(None).await?;
-    let partitions = || metadata.topics.values().flat_map(|topic| topic.values());
-
-    let mut brokers = Table::new(&["broker", "address", "rack", "state", "leaders", "replicas"]);
-    let request = DescribeClusterRequest {
-        include_fenced_brokers: true,
-        ..Default::default()
+    let mut partitions = metadata.topics.values().flat_map(|it| it.values());
+    // Without the list, replicas that are being added count as missing.
+    let moves = match partitions.any(|it| it.is_under_replicated()) {
+        true => client.reassignments().await.unwrap_or_default(),
+        false => Vec::new(),
     };
-    let cluster_id = client.call_any(&request, |response| {
-        check(response.error_code, response.error_message)?;
-        for broker in response.brokers.iter() {
-            let id = broker.broker_id;
-            if broker.is_fenced {
-                problems.push(format!("broker {id} is fenced"));
-            }
-            brokers.row([
-                json!(id),
-                json!(address_of(broker.host, broker.port)),
-                json!(broker.rack),
-                json!(if broker.is_fenced { "fenced" } else { "active" }),
-                json!(partitions().filter(|it| it.leader == Some(id)).count()),
-                json!(partitions().filter(|it| it.replicas.contains(&id)).count()),
-            ]);
-        }
-        Ok(response.cluster_id.to_owned())
-    });
-    let cluster_id = cluster_id.await.context("cannot describe the cluster")?;
-
-    let mut controllers = Table::new(&["controller", "address", "role"]);
-    match voters::describe(client).await {
-        Err(error) if is_denied(&error) => {
-            return Err(error.context("cannot describe the controller quorum"));
-        }
-        Err(error) => problems.push(format!("the controller quorum is unavailable ({error:#})")),
-        Ok(voters) => {
-            for Voter { id, address, role } in voters {
-                if role == UNREACHABLE {
-                    problems.push(format!("controller {id} is unreachable"));
-                }
-                controllers.row([json!(id), json!(address), json!(role)]);
-            }
-        }
+    let view = BrokersView::read(client, &metadata, &moves).await?;
+    if let Err(error) = &view.voters
+        && is_denied(error)
+    {
+        bail!("cannot describe the controller quorum: {error:#}");
     }
+    let own = view.health();
+    let health = ask_controllers(controllers, cluster).unwrap_or_else(|| own.clone());
+    // Scripts wait for this command between two restarts, so it also fails on the brokers' warnings.
+    let mut problems = [own.problems, own.warnings].concat();
+    let unknown = health.problems.iter().filter(|it| !problems.contains(it));
+    problems.extend(Vec::from_iter(unknown.cloned()));
 
-    let offline = partitions().filter(|it| it.leader.is_none()).count();
-    let under_replicated = partitions().filter(|it| it.is_under_replicated()).count();
-    for (count, state) in [(offline, "offline"), (under_replicated, "under-replicated")] {
-        if count > 0 {
-            problems.push(format!("{state} partitions: {count}"));
-        }
-    }
     let mut summary = Table::new(&[
         "cluster_id",
-        "healthy",
         "topics",
         "partitions",
         "offline",
+        "under_min_isr",
         "under_replicated",
     ]);
     summary.row([
-        json!(cluster_id),
-        json!(problems.is_empty()),
+        json!(view.cluster_id),
         json!(metadata.topics.len()),
-        json!(partitions().count()),
-        json!(offline),
-        json!(under_replicated),
+        json!(view.partitions.all),
+        json!(view.partitions.offline),
+        json!(view.partitions.under_min_isr),
+        json!(view.partitions.under_replicated),
     ]);
+    let mut voters = Table::new(&["controller", "address", "role"]);
+    for it in view.voters.iter().flatten() {
+        voters.row([json!(it.id), json!(it.address), json!(it.role)]);
+    }
     let mut object = summary.json()[0].take();
-    object["brokers"] = brokers.json();
-    object["controllers"] = controllers.json();
+    object["verdict"] = json!(health.verdict());
+    object["warnings"] = json!(health.warnings);
+    object["healthy"] = json!(problems.is_empty());
     object["problems"] = json!(problems);
-    let text = [summary, brokers, controllers].map(|table| table.text());
+    // The released JSON has another word for a live broker.
+    object["brokers"] = brokers_table(&view, &metadata, "active").json();
+    object["controllers"] = voters.json();
+    let brokers = brokers_table(&view, &metadata, "live");
+    let text = [health.text(), summary.text(), brokers.text(), voters.text()];
     let printed = format.print(&text.join("\n"), &object);
     ensure!(
         problems.is_empty(),
@@ -90,4 +74,33 @@ pub(super) async fn run(client: &mut Client, format: Format) -> Result<()> {
         problems.join("; ")
     );
     printed
+}
+
+/// `None` if the user has named no controllers, or cannot reach them.
+fn ask_controllers(controllers: &OptionalControllers, cluster: &Identity) -> Option<Health> {
+    let asked = controllers.load().and_then(|loaded| {
+        let health = loaded.map(|it| it.of_cluster(cluster).wait_for_health());
+        health.transpose()
+    });
+    asked.unwrap_or_else(|error| {
+        output::note(&format!("warning: only the brokers were asked: {error:#}"));
+        None
+    })
+}
+
+fn brokers_table(view: &BrokersView, metadata: &Metadata, live: &str) -> Table {
+    let partitions = || metadata.topics.values().flat_map(|topic| topic.values());
+    let mut table = Table::new(&["broker", "address", "rack", "state", "leaders", "replicas"]);
+    for broker in &view.brokers {
+        let id = broker.id;
+        table.row([
+            json!(id),
+            json!(broker.address),
+            json!(broker.rack),
+            json!(if broker.is_fenced { "fenced" } else { live }),
+            json!(partitions().filter(|it| it.leader == Some(id)).count()),
+            json!(partitions().filter(|it| it.replicas.contains(&id)).count()),
+        ]);
+    }
+    table
 }

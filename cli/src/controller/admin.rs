@@ -3,7 +3,7 @@
 use super::args::{
     AskArgs, BalancerArgs, BalancerCommand, BrokersArgs, BrokersCommand, Command, ConfigsArgs,
     ConfigsCommand, GroupsArgs, GroupsCommand, LossesArgs, MoveArgs, QuorumCommand, ReassignArgs,
-    RestoreArgs, TopicsArgs, TopicsCommand, UserCommand,
+    RestoreArgs, TopicNames, TopicsArgs, TopicsCommand, UserCommand,
 };
 use super::{bucket_restore, serve};
 use crate::output::{self, StdoutClosed};
@@ -22,7 +22,7 @@ use kafka_client::settings::Settings;
 use process_support::parse::Addresses;
 use process_support::printable::printable_lines;
 use rustix::fs::Mode;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ pub(super) fn block_on(command: Command) -> anyhow::Result<ExitCode> {
     on_runtime(run(command))
 }
 
-pub(super) fn on_runtime<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+pub(crate) fn on_runtime<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     // The Raft log and the snapshots hold SCRAM keys.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -51,8 +51,8 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Backup(args) => {
             let done = controlplane::backup::backup(&args.data, &args.to).await?;
-            println!("{done}");
-            return Ok(ExitCode::SUCCESS);
+            let object = json!({ "to": args.to.to_string_lossy(), "report": done });
+            return Ok(report(args.json, &done, &object));
         }
         Command::Balancer(args) => return balancer(args).await,
         Command::Reassign(args) => return reassign(args).await,
@@ -62,21 +62,19 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
             return (operator::restore_topic(&client, &args.name, new_name, form).await).map(show);
         }
         Command::Restore(args) if args.bucket.from_bucket => {
-            return bucket_restore::run(&args.data, &args.bucket, None)
-                .await
-                .map(show);
+            return bucket_restore::run(&args, None).await.map(show);
         }
         Command::Restore(RestoreArgs {
             data,
             metadata,
             offsets_from,
+            json,
             ..
         }) => {
-            println!(
-                "{}",
-                controlplane::restore::restore(&data, &metadata, offsets_from.as_deref()).await?
-            );
-            return Ok(ExitCode::SUCCESS);
+            let done =
+                controlplane::restore::restore(&data, &metadata, offsets_from.as_deref()).await?;
+            let object = json!({ "data": data.to_string_lossy(), "report": done });
+            return Ok(report(json, &done, &object));
         }
         Command::Status(args) => (Question::Status, args),
         Command::Losses(LossesArgs {
@@ -91,16 +89,27 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Brokers(BrokersArgs { command, ask }) => match command {
             None => (Question::Brokers, ask),
+            Some(BrokersCommand::List(ask)) => (Question::Brokers, ask),
             Some(BrokersCommand::Remove { id, ask }) => {
+                let json = ask.json;
                 let done = operator::remove_broker(&client(ask)?, BrokerId(id)).await?;
-                print!("{done}");
-                return Ok(ExitCode::SUCCESS);
+                let object = json!({ "broker": id, "removed": true, "report": done.trim_end() });
+                return Ok(report(json, done.trim_end(), &object));
             }
             Some(BrokersCommand::Cordon { id, ask }) => return cordon(id, true, ask).await,
             Some(BrokersCommand::Uncordon { id, ask }) => return cordon(id, false, ask).await,
             Some(BrokersCommand::Maintenance { id, off, ask }) => {
+                let json = ask.json;
                 operator::set_maintenance(&client(ask)?, BrokerId(id), !off).await?;
-                return Ok(ExitCode::SUCCESS);
+                let text = format!(
+                    "broker {id} is {} maintenance",
+                    if off { "out of" } else { "in" }
+                );
+                return Ok(report(
+                    json,
+                    &text,
+                    &json!({ "broker": id, "maintenance": !off }),
+                ));
             }
             Some(BrokersCommand::Drain { id, wait, ask }) => {
                 let wanted = Move::Drain(BrokerId(id));
@@ -145,6 +154,32 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
     ))
 }
 
+pub(super) async fn status(args: AskArgs, shows_raft: bool) -> anyhow::Result<ExitCode> {
+    let controllers = Addresses::concat(&args.controllers);
+    let form = form(args.json);
+    let status = operator::ClusterStatus::read(&client(args)?, &controllers).await?;
+    Ok(show(status.answer(form, shows_raft)))
+}
+
+/// Prints the result of a change that has succeeded.
+fn report(is_json: bool, text: &str, object: &Value) -> ExitCode {
+    show(Answer {
+        text: match is_json {
+            true => format!("{object:#}\n"),
+            false => format!("{text}\n"),
+        },
+        healthy: true,
+    })
+}
+
+/// For a change that prints nothing as text.
+fn report_json(is_json: bool, object: &Value) -> ExitCode {
+    match is_json {
+        true => report(true, "", object),
+        false => ExitCode::SUCCESS,
+    }
+}
+
 /// Its exit status says whether all is well.
 pub(super) fn show(answer: Answer) -> ExitCode {
     if let Err(error) = output::write(printable_lines(&answer.text).as_bytes())
@@ -160,8 +195,17 @@ pub(super) fn show(answer: Answer) -> ExitCode {
 }
 
 async fn cordon(id: i32, cordoned: bool, ask: AskArgs) -> anyhow::Result<ExitCode> {
+    let json = ask.json;
     operator::set_cordoned(&client(ask)?, BrokerId(id), cordoned).await?;
-    Ok(ExitCode::SUCCESS)
+    let text = format!(
+        "broker {id} is {}cordoned",
+        if cordoned { "" } else { "not " }
+    );
+    Ok(report(
+        json,
+        &text,
+        &json!({ "broker": id, "cordoned": cordoned }),
+    ))
 }
 
 async fn topics(command: TopicsCommand) -> anyhow::Result<ExitCode> {
@@ -191,19 +235,30 @@ async fn balancer(args: BalancerArgs) -> anyhow::Result<ExitCode> {
     match args.command.unwrap_or(BalancerCommand::Status(args.ask)) {
         BalancerCommand::Status(ask) => {
             let form = form(ask.json);
-            return Ok(show(operator::balancer_status(&client(ask)?, form).await?));
+            Ok(show(operator::balancer_status(&client(ask)?, form).await?))
         }
         BalancerCommand::Mode { mode, ask } => {
-            operator::set_balancer_mode(&client(ask)?, mode).await?
+            let json = ask.json;
+            operator::set_balancer_mode(&client(ask)?, mode).await?;
+            let text = format!("the balancer's mode is {}", mode.name());
+            Ok(report(json, &text, &json!({ "mode": mode.name() })))
         }
-        BalancerCommand::Include(it) => {
-            operator::set_manual_topics(&client(it.ask)?, &it.topics, false).await?
-        }
-        BalancerCommand::Exclude(it) => {
-            operator::set_manual_topics(&client(it.ask)?, &it.topics, true).await?
-        }
+        BalancerCommand::Include(names) => set_manual(names, false).await,
+        BalancerCommand::Exclude(names) => set_manual(names, true).await,
     }
-    Ok(ExitCode::SUCCESS)
+}
+
+async fn set_manual(names: TopicNames, is_manual: bool) -> anyhow::Result<ExitCode> {
+    let json = names.ask.json;
+    operator::set_manual_topics(&client(names.ask)?, &names.topics, is_manual).await?;
+    let verb = if is_manual {
+        "does not move"
+    } else {
+        "may move"
+    };
+    let text = format!("the balancer {verb} {}", names.topics.join(", "));
+    let object = json!({ "topics": names.topics, "manual": is_manual });
+    Ok(report(json, &text, &object))
 }
 
 /// With its progress on stderr.
@@ -234,8 +289,9 @@ async fn groups(command: GroupsCommand) -> anyhow::Result<ExitCode> {
             operator::reset_group(&client, &name, &topics, target, execute, form).await?
         }
         GroupsCommand::Delete { names, ask } => {
+            let json = ask.json;
             operator::delete_groups(&client(ask)?, &names).await?;
-            return Ok(ExitCode::SUCCESS);
+            return Ok(report_json(json, &json!({ "deleted": names })));
         }
     };
     Ok(show(answer))
@@ -248,12 +304,14 @@ async fn configs(command: Option<ConfigsCommand>, ask: AskArgs) -> anyhow::Resul
             Ok(show(operator::configs(&client(ask)?, form).await?))
         }
         Some(ConfigsCommand::Set { settings, ask }) => {
+            let json = ask.json;
             operator::set_configs(&client(ask)?, &settings).await?;
             let set = settings.iter().filter(|(_, value)| !value.is_empty());
             for warning in set.filter_map(|(name, value)| broker_warning(name, value)) {
                 eprintln!("warning: {warning}");
             }
-            Ok(ExitCode::SUCCESS)
+            let names = Vec::from_iter(settings.iter().map(|(name, _)| name));
+            Ok(report_json(json, &json!({ "changed": names })))
         }
     }
 }
@@ -268,19 +326,30 @@ async fn user(command: UserCommand) -> anyhow::Result<ExitCode> {
             ask,
         } => {
             password::check_user_name(&name)?;
+            let json = ask.json;
             let client = client(ask)?;
             let password = password::read(password_file.as_deref())?;
             let mechanisms = mechanism.map_or(ScramMechanism::VALUES.to_vec(), |only| vec![only]);
             let password = password.as_bytes();
             operator::create_user(&client, &name, password, &mechanisms, iterations).await?;
+            Ok(report_json(
+                json,
+                &json!({ "user": name, "status": "stored" }),
+            ))
         }
-        UserCommand::Delete { name, ask } => operator::delete_user(&client(ask)?, &name).await?,
+        UserCommand::Delete { name, ask } => {
+            let json = ask.json;
+            operator::delete_user(&client(ask)?, &name).await?;
+            Ok(report_json(
+                json,
+                &json!({ "user": name, "status": "deleted" }),
+            ))
+        }
         UserCommand::List(ask) => {
             let form = form(ask.json);
-            return Ok(show(operator::list_users(&client(ask)?, form).await?));
+            Ok(show(operator::list_users(&client(ask)?, form).await?))
         }
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 async fn quorum(command: QuorumCommand) -> anyhow::Result<ExitCode> {
@@ -313,8 +382,19 @@ async fn quorum(command: QuorumCommand) -> anyhow::Result<ExitCode> {
         }
     };
     let time = Duration::from_secs(wait.wait_seconds);
+    let (id, status) = match &change {
+        QuorumChange::Add { node, .. } | QuorumChange::Move { node, .. } => (*node, "added"),
+        QuorumChange::Remove { node, .. } => (*node, "removed"),
+        QuorumChange::Transfer { node } => (*node, "made the leader"),
+    };
+    let json = args.json;
     operator::change_quorum(&client(args)?, change, time).await?;
-    Ok(ExitCode::SUCCESS)
+    let object = json!({ "controller": id, "status": status });
+    Ok(report(
+        json,
+        &format!("controller {id} was {status}"),
+        &object,
+    ))
 }
 
 pub(super) fn client(args: AskArgs) -> anyhow::Result<ControlClient> {

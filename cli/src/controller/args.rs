@@ -91,6 +91,9 @@ pub(crate) struct RestoreArgs {
     /// A copy of one controller's directory, whose committed offsets every controller gets. Required for several voters
     #[arg(long, value_name = "DIR", value_parser = parse::path())]
     pub(super) offsets_from: Option<PathBuf>,
+    /// Print JSON instead of text
+    #[arg(long)]
+    pub(super) json: bool,
     #[command(flatten)]
     pub(super) bucket: Box<BucketArgs>,
 }
@@ -154,6 +157,9 @@ pub(crate) struct BrokersArgs {
 
 #[derive(Subcommand)]
 pub(super) enum BrokersCommand {
+    /// List the brokers. This is the default
+    #[command(alias = "ls")]
+    List(AskArgs),
     /// Unregister a stopped broker. The balancer replaces its replicas; partitions that have no other stay offline unless it returns
     Remove {
         /// Id of the broker
@@ -241,6 +247,9 @@ pub(crate) struct BackupArgs {
     /// The directory to create. It can replace the data directory as it is
     #[arg(long, value_name = "DIR", value_parser = parse::path())]
     pub(super) to: PathBuf,
+    /// Print JSON instead of text
+    #[arg(long)]
+    pub(super) json: bool,
 }
 
 #[derive(Args)]

@@ -1,6 +1,6 @@
 //! `restore --from-bucket`: restores one controller from the object store, and reports what the cluster gets back and what it does not.
 
-use super::args::BucketArgs;
+use super::args::RestoreArgs;
 use crate::confirm::Confirmation;
 use anyhow::Context;
 use chrono::{DateTime, SecondsFormat, Utc};
@@ -11,15 +11,16 @@ use controlplane::operator::Answer;
 use controlplane::restore::snapshot::{Restored, Target};
 use dataplane::broker::restore::Snapshot;
 use dataplane::io::objects::client::{StoreClient, StoreThreads};
+use serde_json::json;
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::Duration;
 
 pub(super) async fn run(
-    data: &Path,
-    args: &BucketArgs,
+    restore: &RestoreArgs,
     confirmation: Option<Confirmation>,
 ) -> anyhow::Result<Answer> {
+    let data = &restore.data;
+    let args = &restore.bucket;
     let config = args
         .store
         .resolve()?
@@ -78,8 +79,19 @@ pub(super) async fn run(
         }
         None => "this was a dry run: nothing was changed".to_owned(),
     });
+    let object = json!({
+        "cluster_id": snapshot.image.cluster_id,
+        "recovery_point": time(snapshot.taken_ms()),
+        "dry_run": args.dry_run,
+        "topics": snapshot.image.topics.len(),
+        "missing_objects": snapshot.missing_objects.values().sum::<usize>(),
+        "report": lines,
+    });
     Ok(Answer {
-        text: lines.join("\n") + "\n",
+        text: match restore.json {
+            true => format!("{object:#}\n"),
+            false => lines.join("\n") + "\n",
+        },
         healthy: !args.dry_run || snapshot.missing_objects.is_empty(),
     })
 }

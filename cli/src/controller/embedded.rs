@@ -15,10 +15,12 @@ use std::process::ExitCode;
 
 #[derive(Subcommand)]
 pub(crate) enum Embedded {
-    /// Show the health of the whole cluster, through its controllers. Exits with 0 only if all is well
-    Status(AskArgs),
+    /// Show whether the cluster is well and what to do if not, through its controllers. Exits with 0 only if it is well
+    #[command(alias = "health")]
+    Status(StatusArgs),
     /// List the brokers, or cordon, drain, remove or maintain one
     #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+    #[command(alias = "broker")]
     Brokers(Confirmed<BrokersArgs>),
     /// Show what the balancer moves and why, or change its mode
     #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -28,8 +30,10 @@ pub(crate) enum Embedded {
     /// Show or change the voters and the leader of the controller quorum
     Quorum(Confirmed<QuorumArgs>),
     /// Show the versions of all servers, or finish an upgrade
+    #[command(alias = "feature")]
     Features(Confirmed<FeaturesArgs>),
     /// List the partitions that may have lost acknowledged records, or acknowledge that
+    #[command(alias = "loss")]
     Losses(Confirmed<LossesArgs>),
     /// Copy and verify the data directory of a stopped controller
     Backup(BackupArgs),
@@ -38,7 +42,7 @@ pub(crate) enum Embedded {
     /// Bring back a deleted tiered topic with the records that were uploaded
     RestoreTopic(RestoreTopicArgs),
     /// Copy topics from Kafka or another Millrace cluster at the same offsets, and take them over
-    #[command(subcommand)]
+    #[command(subcommand, alias = "mirrors")]
     Mirror(mirror::Command),
 }
 
@@ -48,6 +52,15 @@ pub(crate) struct Confirmed<T: Args> {
     args: T,
     #[command(flatten)]
     confirmation: Confirmation,
+}
+
+#[derive(Args)]
+pub(crate) struct StatusArgs {
+    /// Also show each controller's state in both Raft groups
+    #[arg(short, long)]
+    verbose: bool,
+    #[command(flatten)]
+    ask: AskArgs,
 }
 
 #[derive(Args)]
@@ -69,16 +82,15 @@ pub(crate) fn run(command: Embedded, sources: &Sources) -> Result<ExitCode> {
         Embedded::Mirror(command) => return mirror::run(command, sources),
         Embedded::Backup(args) => Command::Backup(args),
         Embedded::Restore(it) if it.args.bucket.from_bucket => {
-            let restoring =
-                bucket_restore::run(&it.args.data, &it.args.bucket, Some(it.confirmation));
+            let restoring = bucket_restore::run(&it.args, Some(it.confirmation));
             return admin::on_runtime(restoring).map(admin::show);
         }
         Embedded::Restore(it) => Command::Restore(it.confirm(&"this host", |it| {
             Some(format!("replaces the metadata in {}", it.data.display()))
         })?),
-        Embedded::Status(mut args) => {
-            check_target(&mut args, sources, Access::Read)?;
-            Command::Status(args)
+        Embedded::Status(mut it) => {
+            check_target(&mut it.ask, sources, Access::Read)?;
+            return admin::on_runtime(admin::status(it.ask, it.verbose));
         }
         Embedded::Balancer(mut args) => {
             check_balancer(&mut args, sources)?;
@@ -151,6 +163,7 @@ fn check_balancer(args: &mut BalancerArgs, sources: &Sources) -> Result<Identity
 fn check_brokers(args: &mut BrokersArgs, sources: &Sources) -> Result<Identity> {
     match &mut args.command {
         None => check_target(&mut args.ask, sources, Access::Read),
+        Some(BrokersCommand::List(ask)) => check_target(ask, sources, Access::Read),
         Some(
             BrokersCommand::Remove { ask, .. }
             | BrokersCommand::Cordon { ask, .. }

@@ -44,6 +44,7 @@ pub(crate) enum Command {
         limits: Limits,
     },
     /// Show the lag, the time left and the problems. Exits with 1 if there are problems
+    #[command(aliases = ["list", "ls"])]
     Status {
         /// The mirror [default: all]
         name: Option<String>,

@@ -63,7 +63,7 @@ fn dynamic(name: &str) -> Option<String> {
     let is_dynamic = BROKER_KEYS.iter().any(|key| key.name == name)
         || name.ends_with(".replication.throttled.rate");
     is_dynamic.then(|| {
-        format!("remove it, and run `millrace-controller configs set {name}=VALUE` once the cluster is up")
+        format!("remove it, and run `millrace cluster config --set {name}=VALUE` once the cluster is up")
     })
 }
 

@@ -6,14 +6,12 @@ mod sample;
 mod view;
 
 use crate::client_options::BrokerOptions;
-use crate::controller::CredentialArgs;
+use crate::controller::OptionalControllers;
 use crate::target::{self, Access, Sources};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use control_api::client::ControlClient;
-use control_api::handshake::{Party, Role};
 use crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
-use process_support::parse::{self, Addresses, MILLISECONDS};
+use process_support::parse::{self, MILLISECONDS};
 use ratatui::DefaultTerminal;
 use sample::Update;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
@@ -31,11 +29,8 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct Arguments {
     #[command(flatten)]
     brokers: BrokerOptions,
-    /// Addresses of the controllers. With them, the view also has the shards, and the progress and reason of each move
-    #[arg(long, env = "MILLRACE_CONTROLLERS", value_name = "HOST:PORT,...", value_parser = parse::addresses)]
-    controllers: Vec<Addresses>,
     #[command(flatten)]
-    credentials: CredentialArgs,
+    controllers: OptionalControllers,
     /// The time between two samples, in milliseconds or with a unit
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse::duration(MILLISECONDS, 100..=3_600_000_u64))]
     interval: u64,
@@ -48,27 +43,20 @@ pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {
     );
     let interval = Duration::from_millis(arguments.interval);
     let brokers = arguments.brokers.load()?;
-    let controllers = Addresses::concat(&arguments.controllers);
-    let has_controllers = !controllers.is_empty();
-    let credentials = has_controllers
-        .then(|| arguments.credentials.load_for(&controllers))
-        .transpose()?;
+    let controllers = arguments.controllers.load()?;
+    let credentials = controllers.as_ref().map(|it| &it.credentials);
     // A wrong address or password is an ordinary error, before the screen is taken over.
     let cluster = kafka_client::block_on(async {
-        let connecting =
-            target::connect_brokers(sources, &brokers, credentials.as_ref(), Access::Read);
+        let connecting = target::connect_brokers(sources, &brokers, credentials, Access::Read);
         Ok(connecting.await?.cluster)
     })?;
     let (sender, updates) = sync_channel(2);
-    let view = View::new(has_controllers, interval);
-    if let Some(credentials) = credentials {
-        // The controllers of another cluster refuse this id, so the view never mixes two.
-        let party = Party::client(credentials, cluster.id.unwrap_or_default());
-        let client = ControlClient::new(controllers.clone(), party, Role::Operator);
+    let view = View::new(controllers.is_some(), interval);
+    if let Some(controllers) = controllers.map(|it| it.of_cluster(&cluster)) {
         let sender = sender.clone();
         let shows_owners = view.shows_owners();
         thread::Builder::new().spawn(move || {
-            sample::watch_controllers(&client, &controllers, interval, &shows_owners, &sender);
+            sample::watch_controllers(&controllers, interval, &shows_owners, &sender);
         })?;
     }
     let inputs = sender.clone();
@@ -109,6 +97,7 @@ fn show(
             Ok(Update::Brokers(sample)) => view.set_sample(sample),
             Ok(Update::Controllers(status)) => view.set_status(status),
             Ok(Update::Owners(owners)) => view.set_owners(owners),
+            Ok(Update::Health(health)) => view.set_health(health),
             Err(_) => {}
         }
     }

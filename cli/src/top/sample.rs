@@ -2,13 +2,16 @@
 
 use super::clients::{ClientSample, ClientSampler};
 use crate::clients::owners;
+use crate::controller::Controllers;
+use crate::model::health::BrokersView;
+use crate::model::lag::{Logs, Progress};
+use crate::model::size::{self, LocalSizes};
 use crate::target::Brokers;
 use anyhow::Result;
 use control_api::balancing::BalancerStatus;
 use control_api::calls::DescribeBalancer;
-use control_api::client::ControlClient;
 use control_api::inspection::StateOwner;
-use controlplane::operator::lag_of;
+use controlplane::operator::Health;
 use crossterm::event::Event;
 use kafka_client::Client;
 use kafka_client::clock::now;
@@ -16,7 +19,6 @@ use kafka_client::metadata::{Metadata, Reassignment};
 use kafka_client::offsets::TopicPartition;
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
@@ -24,11 +26,15 @@ use std::time::{Duration, Instant};
 /// Each group costs two requests for each sample.
 const GROUPS_MAX: usize = 200;
 const CONTROLLER_TIME_MAX: Duration = Duration::from_secs(3);
+/// Every controller sends its whole metadata for a verdict.
+const VERDICT_PAUSE_MIN: Duration = Duration::from_secs(5);
 
 pub(super) enum Update {
     Brokers(Result<Sample>),
     Controllers(Result<BalancerStatus>),
     Owners(Result<Vec<StateOwner>>),
+    /// `None` if no controller responds.
+    Health(Option<Health>),
     Input(io::Result<Event>),
 }
 
@@ -37,8 +43,10 @@ pub(super) struct Sample {
     pub(super) metadata: Metadata,
     /// Records per second, for the partitions that had a leader in the last two samples.
     pub(super) rates: BTreeMap<TopicPartition, f64>,
-    /// By broker.
-    pub(super) sizes: BTreeMap<i32, BTreeMap<TopicPartition, i64>>,
+    pub(super) view: BrokersView,
+    pub(super) sizes: LocalSizes,
+    /// By topic, for those that are tiered.
+    pub(super) remote_sizes: BTreeMap<String, i64>,
     pub(super) groups: Vec<Group>,
     pub(super) moves: Vec<Reassignment>,
     /// Taken only while it is shown, because it lists every connection.
@@ -55,8 +63,6 @@ pub(super) struct Group {
     /// `None` if one of its partitions has no leader.
     pub(super) lag: Option<i64>,
 }
-
-type Logs = BTreeMap<TopicPartition, Range<i64>>;
 
 /// Runs until the receiver is dropped.
 pub(super) fn watch_brokers(
@@ -95,12 +101,13 @@ pub(super) fn watch_brokers(
 
 /// Runs until the receiver is dropped.
 pub(super) fn watch_controllers(
-    client: &ControlClient,
-    controllers: &[String],
+    controllers: &Controllers,
     interval: Duration,
     shows_owners: &AtomicBool,
     updates: &SyncSender<Update>,
 ) {
+    let client = &controllers.client;
+    let mut verdict_due = now();
     let send = |status| updates.send(Update::Controllers(status)).is_ok();
     match tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -116,9 +123,13 @@ pub(super) fn watch_controllers(
             ) {
                 // Only while they are shown, because a controller visits its whole state for them.
                 if shows_owners.load(Ordering::Relaxed) {
-                    let owners = owners::largest(client, controllers).await;
+                    let owners = owners::largest(client, &controllers.addresses).await;
                     // The next sample notices that the receiver is gone.
                     let _ = updates.send(Update::Owners(owners));
+                }
+                if now() >= verdict_due {
+                    let _ = updates.send(Update::Health(controllers.health().await.ok()));
+                    verdict_due = now() + VERDICT_PAUSE_MIN;
                 }
                 tokio::time::sleep(interval).await;
             }
@@ -145,21 +156,20 @@ async fn take(
         })
     });
     let rates = rates.collect();
-    let mut sizes = BTreeMap::new();
-    for (id, address) in &metadata.brokers {
-        let dirs = client.log_dirs(address).await.map(Some);
-        if let Some(dirs) = or_gap(dirs, &format!("sizes on broker {id}"), &mut gaps) {
-            sizes.insert(*id, dirs.into_iter().flat_map(|it| it.sizes).collect());
-        }
-    }
+    let sizes = LocalSizes::read(client, &metadata, &mut gaps).await;
+    let remote_sizes = size::remote_by_topic(client, &metadata).await;
+    let moves = or_gap(client.reassignments().await, "moves", &mut gaps);
+    let view = BrokersView::read(client, &metadata, &moves).await?;
     let refreshed = refresh_groups(client, &logs, groups, &mut gaps).await;
     or_gap(refreshed, "groups", &mut gaps);
     let sample = Sample {
         metadata,
         rates,
+        view,
         sizes,
+        remote_sizes: or_gap(remote_sizes, "remote sizes", &mut gaps),
         groups: groups.values().cloned().collect(),
-        moves: or_gap(client.reassignments().await, "moves", &mut gaps),
+        moves,
         clients: None,
         gaps,
         completed_at: now(),
@@ -192,11 +202,9 @@ async fn refresh_groups(
         listed.truncate(GROUPS_MAX);
     }
     for (name, it) in listed {
-        let committed = client.committed(&name).await?;
-        let mut lags = committed
-            .iter()
-            .map(|(key, at)| Some(lag_of(*at, logs.get(key)?.clone())));
-        let lag = lags.try_fold(0_i64, |sum, lag| Some(sum.saturating_add(lag?)));
+        let lag = Progress::read(client, &name, &it.kind)
+            .await?
+            .total_lag(logs);
         let group = Group {
             sampled_at: now(),
             name: name.clone(),

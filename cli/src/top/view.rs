@@ -6,6 +6,7 @@ use crate::output::shorten;
 use anyhow::Result;
 use control_api::balancing::{BalancerStatus, MoveStatus};
 use control_api::inspection::StateOwner;
+use controlplane::operator::Health;
 use crossterm::event::KeyCode;
 use kafka_client::clock::now;
 use kafka_client::error::Refusal;
@@ -21,6 +22,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use unicode_width::UnicodeWidthStr;
 
 const HELP: &str = "q quit   1-5 one table   0 all tables   6 clients   7 owners   arrows scroll";
 /// These have no place in the grid.
@@ -40,6 +42,8 @@ pub(super) struct View {
     sample: Option<Sample>,
     status: Option<BalancerStatus>,
     owners: Vec<StateOwner>,
+    /// As the controllers see it.
+    health: Option<Health>,
     /// Why the latest sample of the brokers, of the controllers and of the owners failed.
     errors: [Option<String>; 3],
     zoomed: Option<usize>,
@@ -62,6 +66,7 @@ impl View {
             sample: None,
             status: None,
             owners: Vec::new(),
+            health: None,
             errors: [None, None, None],
             zoomed: None,
             scrolled: 0,
@@ -77,6 +82,10 @@ impl View {
 
     pub(super) fn shows_owners(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.shows_owners)
+    }
+
+    pub(super) fn set_health(&mut self, health: Option<Health>) {
+        self.health = health;
     }
 
     pub(super) fn set_owners(&mut self, owners: Result<Vec<StateOwner>>) {
@@ -131,12 +140,14 @@ impl View {
         let gaps = self.sample.iter().flat_map(|it| &it.gaps);
         let notes = self.status.iter().flat_map(|it| &it.notes);
         let overdue = self.overdue();
+        let health = self.health();
         let notices = (overdue.iter())
             .chain(self.errors.iter().flatten())
+            .chain(health.iter().flat_map(|it| &it.problems))
             .chain(gaps)
             .chain(notes)
             .take(NOTICES_MAX);
-        let mut lines = vec![Line::from(self.headline()).bold()];
+        let mut lines = vec![Line::from(self.headline(health.as_ref())).bold()];
         lines.extend(notices.map(|it| Line::from(Printable(it).to_string()).yellow()));
         let heights = [
             Constraint::Length(lines.len() as u16),
@@ -174,18 +185,29 @@ impl View {
         }
     }
 
-    fn headline(&self) -> String {
-        let Some(Sample { metadata, .. }) = &self.sample else {
+    /// That of the controllers, unless the brokers' newer sample has a problem that it lacks.
+    fn health(&self) -> Option<Health> {
+        let own = self.sample.as_ref()?.view.health();
+        let known = self
+            .health
+            .clone()
+            .filter(|it| own.is_well() || !it.is_well());
+        Some(known.unwrap_or(own))
+    }
+
+    fn headline(&self, health: Option<&Health>) -> String {
+        let (Some(sample), Some(health)) = (&self.sample, health) else {
             return "millrace top: waiting for the first sample".to_owned();
         };
-        let partitions = || metadata.topics.values().flat_map(|it| it.values());
+        let partitions = &sample.view.partitions;
         format!(
-            "millrace top: {} brokers, {} topics, {} partitions, {} offline, {} under-replicated",
-            metadata.brokers.len(),
-            metadata.topics.len(),
-            partitions().count(),
-            partitions().filter(|it| it.leader.is_none()).count(),
-            self.sample.as_ref().map_or(0, under_replicated),
+            "{}: {} brokers, {} topics, {} partitions, {} offline, {} under-replicated",
+            health.verdict(),
+            sample.metadata.brokers.len(),
+            sample.metadata.topics.len(),
+            partitions.all,
+            partitions.offline,
+            partitions.under_replicated,
         )
     }
 
@@ -247,7 +269,7 @@ impl View {
             let reason = self
                 .status_of(sample, it)
                 .map(|it| it.reason.map_or("operator", |it| it.name()));
-            let size_on = |id: &i32| sample.sizes.get(id)?.get(&it.partition).copied();
+            let size_on = |id: &i32| sample.sizes.of_replica(*id, &it.partition);
             let total = it.replicas.iter().filter_map(size_on).max().unwrap_or(0);
             let copied = it.adding.iter().map(|id| size_on(id).unwrap_or(0)).min();
             vec![
@@ -282,7 +304,7 @@ impl Pane {
         let escaped = |row: &Vec<String>| row.iter().map(|it| Printable(it).to_string()).collect();
         let rows: Vec<Vec<String>> = rows.map(escaped).collect();
         let widths = self.header.iter().enumerate().map(|(column, name)| {
-            let widest = rows.iter().map(|row| row[column].chars().count()).max();
+            let widest = rows.iter().map(|row| row[column].width()).max();
             u16::try_from(widest.unwrap_or(0).max(name.len())).unwrap_or(u16::MAX)
         });
         let mut widths: Vec<u16> = widths.collect();
@@ -328,26 +350,6 @@ fn grid(area: Rect) -> [Rect; 5] {
     [brokers, shards, topics, groups, moves]
 }
 
-/// A replica that is being added does not count (KIP-352).
-fn under_replicated(sample: &Sample) -> usize {
-    let adding = sample
-        .moves
-        .iter()
-        .map(|it| ((it.partition.0.as_str(), it.partition.1), it.adding.len()));
-    let adding: BTreeMap<_, _> = adding.collect();
-    let short = sample
-        .metadata
-        .topics
-        .iter()
-        .flat_map(|(name, partitions)| {
-            partitions.iter().filter(|(index, it)| {
-                it.isr.len() + adding.get(&(name.as_str(), **index)).unwrap_or(&0)
-                    < it.replicas.len()
-            })
-        });
-    short.count()
-}
-
 fn brokers(sample: &Sample) -> Pane {
     // The leaders, the replicas, and the records per second.
     let mut loads: BTreeMap<i32, (usize, usize, f64)> = BTreeMap::new();
@@ -364,14 +366,11 @@ fn brokers(sample: &Sample) -> Pane {
         }
     }
     let rows = loads.into_iter().map(|(id, (leaders, replicas, rate))| {
-        let size = sample
-            .sizes
-            .get(&id)
-            .map(|it| it.values().copied().fold(0, i64::saturating_add));
+        let size = sample.sizes.of_broker(id);
         let is_up = sample.metadata.brokers.contains_key(&id);
         vec![
             id.to_string(),
-            if is_up { "up" } else { "DOWN" }.to_owned(),
+            if is_up { "live" } else { "DOWN" }.to_owned(),
             leaders.to_string(),
             replicas.to_string(),
             format!("{rate:.0}"),
@@ -398,8 +397,8 @@ fn topics(sample: &Sample) -> Pane {
                 .or(rate);
             let on_leader = partition
                 .leader
-                .and_then(|id| sample.sizes.get(&id)?.get(&key));
-            size = size.saturating_add(*on_leader.unwrap_or(&0));
+                .and_then(|id| sample.sizes.of_replica(id, &key));
+            size = size.saturating_add(on_leader.unwrap_or(0));
         }
         (
             Reverse(rate.map(|it: f64| it.round() as u64)),
@@ -418,11 +417,12 @@ fn topics(sample: &Sample) -> Pane {
                 partitions.to_string(),
                 known(rate),
                 bytes(size),
+                known(sample.remote_sizes.get(name).copied().map(bytes)),
             ]
         });
     Pane {
         title: "Topics",
-        header: &["TOPIC", "PARTITIONS", "RECORDS/S", "SIZE"],
+        header: &["TOPIC", "PARTITIONS", "RECORDS/S", "LOCAL", "REMOTE"],
         rows: rows.collect(),
     }
 }

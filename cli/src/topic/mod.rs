@@ -10,6 +10,7 @@ mod printer;
 mod produce;
 mod producer;
 mod progress;
+mod storage;
 mod trim;
 
 use crate::client_options::ClientOptions;
@@ -33,6 +34,11 @@ enum Command {
     List,
     /// Show a topic's partitions, offsets and configs
     Describe(inspect::Describe),
+    /// Show which offsets and how many bytes of each partition are on its leader's disk and in the object store
+    DescribeStorage {
+        /// The topic to describe
+        topic: String,
+    },
     /// Change a topic's configs, or add partitions
     #[command(alias = "alter-config")]
     Alter(admin::Alter),
@@ -54,7 +60,7 @@ enum Command {
 pub(crate) fn run(arguments: Arguments, sources: &Sources) -> anyhow::Result<()> {
     let Arguments { command, client } = arguments;
     let access = match &command {
-        Command::List | Command::Describe(_) => Access::Read,
+        Command::List | Command::Describe(_) | Command::DescribeStorage { .. } => Access::Read,
         Command::Consume(options) if options.group.is_none() => Access::Read,
         Command::Consume(_) | Command::Produce(_) => Access::Stream,
         Command::Create(_) | Command::Alter(_) | Command::Delete { .. } | Command::Trim(_) => {
@@ -68,6 +74,7 @@ pub(crate) fn run(arguments: Arguments, sources: &Sources) -> anyhow::Result<()>
             Command::Create(options) => admin::create(client, options, format).await,
             Command::List => inspect::list(client, format).await,
             Command::Describe(options) => inspect::describe(client, options, format).await,
+            Command::DescribeStorage { topic } => storage::describe(client, topic, format).await,
             Command::Alter(options) => admin::alter(client, options, format).await,
             Command::Delete { topics } => admin::delete(client, topics, format).await,
             Command::Trim(options) => trim::run(client, cluster, options, format).await,

@@ -402,6 +402,17 @@ pub fn is_reserved_topic(name: &str) -> bool {
 pub static HANDOVER_KEY: ConfigKey = string("mirror.handover", "", &[], None)
     .documented("The topic that this one is or was a copy of, and its cut.");
 
+/// DescribeConfigs returns this and the next key only if the request names one of them.
+pub static REMOTE_BYTES_KEY: ConfigKey = string("remote.log.bytes", "", &[], None)
+    .documented("The size of the topic's records in the object store.");
+pub static REMOTE_PARTITION_BYTES_KEY: ConfigKey =
+    string("remote.log.partition.bytes", "", &[], None)
+        .documented("The size of each partition's records in the object store.");
+
+/// Stands for each logger of a broker.
+pub static LOGGER_KEY: ConfigKey =
+    string("logger", "", &[], None).documented("The level of this logger.");
+
 /// The table's entry for a topic's key.
 pub fn topic_key(name: &str) -> Option<&'static ConfigKey> {
     TOPIC_KEYS.iter().find(|key| key.name == name)

@@ -1,6 +1,7 @@
 //! What every program needs as a process: log output, parsers for flags, its memory limit, and the metrics endpoint.
 
 pub mod host_memory;
+pub mod log_levels;
 pub mod logging;
 pub mod parse;
 pub mod printable;

@@ -6,11 +6,13 @@ use std::fmt;
 use std::io::IsTerminal;
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Subscriber};
-use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
+use tracing_subscriber::util::SubscriberInitExt;
+use tracing_subscriber::{EnvFilter, reload};
 
 /// The crates that write most log lines. A word in `MILLRACE_LOG` that is neither a level nor one of these is probably a typing error.
 const CRATES: [&str; 8] = [
@@ -50,24 +52,24 @@ pub fn init(default_filter: &str, format: LogFormat) {
     let variable = std::env::var_os("MILLRACE_LOG").unwrap_or_default();
     let value = variable.to_string_lossy();
     let (filter, problem) = filter(&value, default_filter);
-    let builder = tracing_subscriber::fmt()
+    let (levels, handle) = reload::Layer::new(EnvFilter::new(&filter));
+    let registry = tracing_subscriber::registry().with(levels);
+    let output = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
         // Reporting a failed write would go to the same full disk, and panic.
         .log_internal_errors(false);
     match format {
-        LogFormat::Text => builder
-            .with_ansi(std::io::stderr().is_terminal())
-            .fmt_fields(EscapedFields)
-            .with_env_filter(EnvFilter::new(filter))
-            .init(),
-        LogFormat::Json => builder
-            .json()
-            .with_current_span(false)
-            .with_span_list(false)
-            .map_event_format(EscapedLine)
-            .with_env_filter(EnvFilter::new(filter))
-            .init(),
+        LogFormat::Text => {
+            let output = output.with_ansi(std::io::stderr().is_terminal());
+            registry.with(output.fmt_fields(EscapedFields)).init();
+        }
+        LogFormat::Json => {
+            let output = output.json().with_current_span(false).with_span_list(false);
+            registry.with(output.map_event_format(EscapedLine)).init();
+        }
     }
+    // A reload fails only if the subscriber is gone, and the global one never is.
+    crate::log_levels::install(filter, move |it| drop(handle.reload(it)));
     if let Some(problem) = problem {
         tracing::warn!(
             %value,
@@ -119,7 +121,7 @@ fn after_move(directive: &str) -> Option<String> {
 }
 
 /// Translates the level names of Log4j, Python and syslog.
-fn level_name(word: &str) -> &str {
+pub(crate) fn level_name(word: &str) -> &str {
     match word.to_ascii_lowercase().as_str() {
         "none" => "off",
         "fatal" | "critical" | "err" => "error",

@@ -4,11 +4,13 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Inspection {
     Disk,
     Owners,
+    /// Applies these settings of `process_support::log_levels` first.
+    LogLevels(Vec<LogLevel>),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -17,6 +19,21 @@ pub enum Inspected {
     Disk(DiskState),
     /// The largest first.
     Owners(Vec<StateOwner>),
+    LogLevels(Vec<LogLevel>),
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LogLevel {
+    pub logger: String,
+    /// `None` restores the level that the process was started with.
+    pub level: Option<String>,
+}
+
+impl LogLevel {
+    pub fn new(logger: String, level: Option<String>) -> LogLevel {
+        LogLevel { logger, level }
+    }
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,6 +67,7 @@ crate::formats! {
     enum Inspection {
         1 Disk,
         2 Owners,
+        3 LogLevels(Vec<LogLevel>),
     }
 }
 
@@ -57,5 +75,6 @@ crate::formats! {
     enum Inspected {
         1 Disk(DiskState),
         2 Owners(Vec<StateOwner>),
+        3 LogLevels(Vec<LogLevel>),
     }
 }

@@ -3,6 +3,7 @@
 use super::security::listeners;
 use super::table::Table;
 use anyhow::{Context, bail};
+use control_api::balancing::BrokerState;
 use control_api::calls::{Status, UnregisterBroker};
 use control_api::client::ControlClient;
 use control_api::cordon::is_cordoned;
@@ -34,6 +35,7 @@ pub(super) fn table(
         "leads",
         "replicas",
         "cordoned",
+        "mode",
         "listeners",
     ]);
     for broker in image.brokers.values() {
@@ -50,6 +52,7 @@ pub(super) fn table(
             json!(led.count()),
             json!(held.count()),
             json!(is_cordoned(image, broker.id)),
+            json!(BrokerState::of(image, broker.id).name()),
             json!(listeners(image, security, broker.id)),
         ]);
     }

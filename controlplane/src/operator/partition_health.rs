@@ -3,6 +3,7 @@
 use super::health::some;
 use super::moves::{self, UnderWay};
 use super::recovery;
+use super::verdict::{PartitionState, Replication};
 use config_tables::topic_config::{TopicConfig, broker_configs};
 use control_api::calls::DescribeReplicaHealth;
 use control_api::client::ControlClient;
@@ -236,11 +237,18 @@ fn of_partition(
         };
         return found;
     };
-    if in_sync < min_isr.min(replicas) {
-        found.insert(Finding::UnderMinIsr, None);
-    } else if in_sync + adding < replicas {
-        found.insert(Finding::UnderReplicated, None);
-    }
+    let replication = Replication {
+        has_leader: true,
+        replicas,
+        in_sync,
+        adding,
+        min_isr,
+    };
+    match replication.state() {
+        PartitionState::UnderMinIsr => found.insert(Finding::UnderMinIsr, None),
+        PartitionState::UnderReplicated => found.insert(Finding::UnderReplicated, None),
+        PartitionState::InSync | PartitionState::Offline => None,
+    };
     let mut note = |broker: BrokerId, of_leader: Finding| {
         let is_any_replica = matches!(of_leader, Finding::Diverged | Finding::Uncleanable);
         let finding = match broker == leader || is_any_replica {

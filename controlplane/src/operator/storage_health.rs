@@ -102,7 +102,7 @@ pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findi
     }));
     if !names.is_empty() {
         findings.problems.push(format!(
-            "data loss: {} partitions may have lost acknowledged records: {}; list them with `millrace-controller losses`, and clear this with `millrace-controller losses --acknowledge`",
+            "data loss: {} partitions may have lost acknowledged records: {}; list them with `millrace losses`, and clear this with `millrace losses --acknowledge`",
             names.len(),
             some(&names)
         ));

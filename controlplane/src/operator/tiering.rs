@@ -11,13 +11,58 @@ use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::tiering::TopicRestore;
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// For `status`, until every partition of a restored cluster is loaded and has reached a new cut.
 pub(super) fn restore_problem(image: &MetadataImage) -> Option<String> {
     let config = BackupConfig::resolve(image.broker_configs.get(&None));
     let text = "the restore has not ended: brokers are loading records from the backup";
     config.restore_sequence.map(|_| text.to_owned())
+}
+
+/// What the metadata says about the object store. Brokers report its failures separately.
+pub(super) struct StoreSummary {
+    snapshot: u64,
+    tiered_partitions: usize,
+    tiered_bytes: u64,
+    backup_interval_ms: Option<u64>,
+}
+
+impl StoreSummary {
+    /// `None` for a cluster that has never had a store.
+    pub(super) fn of(image: &MetadataImage) -> Option<StoreSummary> {
+        let remotes = image.replica_states.values().filter_map(|it| it.remote);
+        let sizes = Vec::from_iter(remotes.map(|it| it.manifest.all.bytes));
+        let claims = &image.store_claims;
+        (claims.current.sequence > 0).then(|| StoreSummary {
+            snapshot: claims.current.sequence,
+            tiered_partitions: sizes.len(),
+            tiered_bytes: sizes.iter().sum(),
+            backup_interval_ms: BackupConfig::resolve(image.broker_configs.get(&None)).interval_ms,
+        })
+    }
+
+    pub(super) fn json(&self) -> Value {
+        json!({
+            "snapshot": self.snapshot,
+            "tiered_partitions": self.tiered_partitions,
+            "tiered_bytes": self.tiered_bytes,
+            "backup_interval_ms": self.backup_interval_ms,
+        })
+    }
+
+    pub(super) fn text(&self) -> String {
+        let backup = match self.backup_interval_ms {
+            Some(ms) => format!("every {} s", ms / 1_000),
+            None => "off".to_owned(),
+        };
+        format!(
+            "object store at snapshot {}: {} tiered partitions with {} MiB, continuous backup {backup}\n",
+            self.snapshot,
+            self.tiered_partitions,
+            self.tiered_bytes.div_ceil(1 << 20)
+        )
+    }
 }
 
 pub async fn restore_topic(

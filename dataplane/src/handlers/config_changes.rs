@@ -25,7 +25,7 @@ const CATCH_UP_MS: u64 = 1_000;
 
 /// The numbers of Kafka's `AlterConfigOp.OpType` (KIP-339).
 pub(super) const SET: i8 = 0;
-const DELETE: i8 = 1;
+pub(super) const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 

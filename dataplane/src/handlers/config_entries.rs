@@ -5,8 +5,9 @@ use config_tables::config_key::{ConfigKey, ConfigType};
 use config_tables::group_config::{behind, group_keys};
 use config_tables::kafka_settings::{Change, kafka_settings};
 use config_tables::topic_config::{
-    BROKER_KEYS, LOG_SCRUB_BYTES_PER_SECOND, PROCESS_KEYS, REPLICA_LINGER_MS, REPLICA_SLOW_MS,
-    TOPIC_KEYS, broker_key, counts_for_one_broker, listener_key,
+    BROKER_KEYS, HANDOVER_KEY, LOG_SCRUB_BYTES_PER_SECOND, LOGGER_KEY, PROCESS_KEYS,
+    REMOTE_BYTES_KEY, REMOTE_PARTITION_BYTES_KEY, REPLICA_LINGER_MS, REPLICA_SLOW_MS, TOPIC_KEYS,
+    broker_key, counts_for_one_broker, listener_key,
 };
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
@@ -22,6 +23,7 @@ pub(super) enum ConfigSource {
     DynamicDefaultBroker = 3,
     StaticBroker = 4,
     Default = 5,
+    BrokerLogger = 6,
     Group = 8,
 }
 
@@ -49,7 +51,8 @@ impl<'a> ConfigEntry<'a> {
     /// The key's name, with its prefix if it was set for one listener.
     pub(super) fn name(&self) -> &'a str {
         let first = self.synonyms.first().map(|synonym| synonym.name);
-        let prefixed = first.filter(|name| listener_key(name).is_some());
+        let is_logger = self.key.name == LOGGER_KEY.name;
+        let prefixed = first.filter(|name| is_logger || listener_key(name).is_some());
         prefixed.unwrap_or(self.key.name)
     }
 
@@ -65,19 +68,60 @@ impl<'a> ConfigEntry<'a> {
 /// `None` unless the topic is or was a copy.
 pub(super) fn handover_of<'a>(image: &MetadataImage, topic: &str) -> Option<ConfigEntry<'a>> {
     let record = image.mirrors.topics.get(&image.topic(topic)?.id)?;
-    let key = &config_tables::topic_config::HANDOVER_KEY;
-    Some(ConfigEntry {
+    let handover = control_api::handover::Handover::of(record);
+    Some(computed(&HANDOVER_KEY, handover.to_string()))
+}
+
+/// The size of a topic's remote tier, as a total and by partition. Nothing if it has none.
+pub(super) fn remote_sizes_of<'a>(image: &MetadataImage, topic: &str) -> Vec<ConfigEntry<'a>> {
+    let Some(topic) = image.topic(topic) else {
+        return Vec::new();
+    };
+    let remotes = (0..topic.partitions.len() as u32)
+        .map(|number| image.replica_state(topic.id, number)?.remote);
+    let remotes = Vec::from_iter(remotes);
+    if remotes.iter().all(Option::is_none) {
+        return Vec::new();
+    }
+    let sizes = remotes
+        .iter()
+        .map(|it| it.map_or(0, |it| it.manifest.all.bytes));
+    let total: u64 = sizes.clone().sum();
+    let list = Vec::from_iter(sizes.map(|it| it.to_string())).join(",");
+    let mut entries = vec![computed(&REMOTE_BYTES_KEY, total.to_string())];
+    // The protocol has no longer strings.
+    if i16::try_from(list.len()).is_ok() {
+        entries.push(computed(&REMOTE_PARTITION_BYTES_KEY, list));
+    }
+    entries
+}
+
+fn computed<'a>(key: &'static ConfigKey, value: String) -> ConfigEntry<'a> {
+    ConfigEntry {
         key,
         synonyms: vec![ConfigSynonym {
             name: key.name,
-            value: control_api::handover::Handover::of(record)
-                .to_string()
-                .into(),
+            value: value.into(),
             source: ConfigSource::Topic,
         }],
         read_only: true,
         otherwise: None,
-    })
+    }
+}
+
+/// `levels` are by logger.
+pub(super) fn of_loggers(levels: &BTreeMap<String, String>) -> Vec<ConfigEntry<'_>> {
+    let entries = levels.iter().map(|(name, level)| ConfigEntry {
+        key: &LOGGER_KEY,
+        synonyms: vec![ConfigSynonym {
+            name,
+            value: level.into(),
+            source: ConfigSource::BrokerLogger,
+        }],
+        read_only: false,
+        otherwise: None,
+    });
+    entries.collect()
 }
 
 /// Every key of a topic that has `overrides`, as `broker` applies them.

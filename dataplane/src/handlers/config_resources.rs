@@ -13,8 +13,9 @@ pub(super) const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
 pub(super) const GROUP: i8 = 32;
 
-/// Types that Kafka has besides, of which there is nothing here: loggers of brokers, and subscriptions to clients' metrics.
+/// Not stored, so [`resource`] does not know it.
 pub(super) const BROKER_LOGGER: i8 = 8;
+/// Subscriptions to clients' metrics, of which there are none here.
 pub(super) const CLIENT_METRICS: i8 = 16;
 
 /// Checks a permission on the ACL resource that guards a configuration. Unknown types pass, because [`resource`] refuses them.
@@ -82,6 +83,9 @@ pub(super) fn resource(
         TOPIC => topic(image, name).map(ConfigResource::Topic),
         BROKER => broker(name, asked).map(ConfigResource::Broker),
         GROUP => group(name).map(ConfigResource::Group),
+        BROKER_LOGGER => Err(Refusal::invalid_request(
+            "Log levels are changed by an IncrementalAlterConfigs request without other resources",
+        )),
         other => Err(Refusal::new(
             ErrorCode::InvalidRequest,
             format!("Unsupported resource type: {other}"),

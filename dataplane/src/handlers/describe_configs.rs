@@ -4,7 +4,7 @@ use super::admin::{Refusal, outcome};
 use super::config_entries::{self, ConfigEntry, ProcessSettings};
 use super::settings_in_force;
 use super::staleness::Staleness;
-use super::{config_resources, describe_connections, new_topics};
+use super::{broker_loggers, config_resources, describe_connections, new_topics};
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::context::{RequestContext, Versions};
@@ -13,6 +13,7 @@ use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
 use crate::task::pace::Pace;
 use config_tables::config_key::ConfigType;
+use config_tables::topic_config::{REMOTE_BYTES_KEY, REMOTE_PARTITION_BYTES_KEY};
 use control_api::handover;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
@@ -63,6 +64,11 @@ pub(crate) async fn handle<I: Io>(
         log_directory: log_directory.to_string_lossy().into_owned(),
         in_force,
     };
+    let mut kinds = request.resources.iter().map(|it| it.resource_type);
+    let log_levels = match kinds.any(|it| it == config_resources::BROKER_LOGGER) {
+        true => process_support::log_levels::current(),
+        false => BTreeMap::new(),
+    };
     let stale = Staleness::of(&shard.services);
     let too_many = request.resources.len() > ADMIN_ITEMS_MAX;
     let mut pace = Pace::default();
@@ -72,6 +78,11 @@ pub(crate) async fn handle<I: Io>(
         let (kind, name) = (resource.resource_type, resource.resource_name);
         described.push(match too_many {
             true => Err(Refusal::too_many_items()),
+            false if kind == config_resources::BROKER_LOGGER => {
+                config_resources::authorize(access, operation, kind, name)
+                    .and_then(|()| broker_loggers::check_name(name, shard.broker))
+                    .map(|()| named(config_entries::of_loggers(&log_levels), &resource))
+            }
             false => config_resources::authorize(access, operation, kind, name)
                 .and(stale.check_admin())
                 .and_then(|()| describe(&image, shard.broker, &process, &resource)),
@@ -155,19 +166,35 @@ fn describe<'a>(
             config_entries::of_group(image, broker, set.unwrap_or(&NO_OVERRIDES))
         }
     };
+    if let Some(keys) = &resource.configuration_keys
+        && kind == config_resources::TOPIC
+    {
+        if keys.iter().any(|it| it == handover::CONFIG_KEY) {
+            entries.extend(config_entries::handover_of(image, name));
+        }
+        let size_keys = [REMOTE_BYTES_KEY.name, REMOTE_PARTITION_BYTES_KEY.name];
+        if keys.iter().any(|it| size_keys.contains(&it)) {
+            entries.extend(config_entries::remote_sizes_of(image, name));
+        }
+    }
+    Ok(named(entries, resource))
+}
+
+/// The entries that the request names.
+fn named<'a>(
+    mut entries: Vec<ConfigEntry<'a>>,
+    resource: &DescribeConfigsResource<'_>,
+) -> Vec<ConfigEntry<'a>> {
     // To Kafka an empty list means the same as null.
     if let Some(keys) = &resource.configuration_keys
         && !keys.is_empty()
     {
-        if kind == config_resources::TOPIC && keys.iter().any(|it| it == handover::CONFIG_KEY) {
-            entries.extend(config_entries::handover_of(image, name));
-        }
         // A request may name very many keys, so each is looked at once.
         let known: HashSet<&str> = entries.iter().map(ConfigEntry::name).collect();
         let wanted: HashSet<&str> = keys.iter().filter(|name| known.contains(name)).collect();
         entries.retain(|entry| wanted.contains(entry.name()));
     }
-    Ok(entries)
+    entries
 }
 
 fn synonyms_of<'a>(entry: &'a ConfigEntry<'_>) -> Vec<DescribeConfigsSynonym<'a>> {

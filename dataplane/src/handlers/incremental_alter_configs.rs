@@ -1,7 +1,9 @@
 //! IncrementalAlterConfigs: sets, deletes, appends to or subtracts from single keys of topics or of this broker (KIP-339).
 
 use super::admin::outcome;
+use super::broker_loggers;
 use super::config_changes::{self, Setting, Wanted};
+use super::config_resources::BROKER_LOGGER;
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -36,8 +38,19 @@ pub(crate) async fn handle<I: Io>(
         replace_all: false,
     });
     let wanted: Vec<Wanted<'_>> = wanted.collect();
-    let results =
-        config_changes::alter(shard, &context.access, &wanted, request.validate_only).await;
+    let access = &context.access;
+    let is_logger = |it: &Wanted<'_>| it.resource_type == BROKER_LOGGER;
+    let results = match wanted.as_slice() {
+        [only] if is_logger(only) => {
+            vec![broker_loggers::alter(
+                shard.broker,
+                access,
+                only,
+                request.validate_only,
+            )]
+        }
+        _ => config_changes::alter(shard, access, &wanted, request.validate_only).await,
+    };
     let responses = wanted.iter().zip(&results).map(|(wanted, result)| {
         let (error_code, error_message) = outcome(result);
         AlterConfigsResourceResponse {

@@ -75,6 +75,7 @@ mod arena;
 mod audit;
 mod authorized_operations;
 mod auto_create;
+mod broker_loggers;
 mod commit_pipeline;
 mod config_changes;
 mod config_entries;

@@ -1,0 +1,5 @@
+//! Health, lag and size, as every command shows them.
+
+pub(crate) mod health;
+pub(crate) mod lag;
+pub(crate) mod size;

@@ -1,0 +1,90 @@
+//! The .tar.gz file of a support bundle.
+
+use anyhow::{Context, Result};
+use chrono::Utc;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use std::fs::File;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+const DIRECTORY: &str = "millrace-bundle";
+
+pub(super) struct Archive {
+    tar: tar::Builder<GzEncoder<File>>,
+    unfinished: Unfinished,
+    contents: Contents,
+}
+
+#[derive(Default)]
+pub(super) struct Contents {
+    pub(super) files: Vec<String>,
+    /// One line for each file that could not be collected.
+    pub(super) missing: Vec<String>,
+}
+
+/// Removes the file unless it was completed.
+struct Unfinished(Option<PathBuf>);
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        // The error that has ended the command is reported instead.
+        let _ = self.0.take().map(std::fs::remove_file);
+    }
+}
+
+impl Archive {
+    /// It never replaces a file.
+    pub(super) fn create(path: &Path) -> Result<Archive> {
+        let file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(path);
+        let file = file.with_context(|| format!("cannot create {}", path.display()))?;
+        Ok(Archive {
+            tar: tar::Builder::new(GzEncoder::new(file, Compression::fast())),
+            unfinished: Unfinished(Some(path.to_owned())),
+            contents: Contents::default(),
+        })
+    }
+
+    /// A failure to collect the file is only noted.
+    pub(super) fn add(&mut self, name: &str, collected: Result<Vec<u8>>) -> Result<()> {
+        let bytes = match collected {
+            Ok(bytes) => bytes,
+            Err(error) => {
+                self.contents.missing.push(format!("no {name}: {error:#}"));
+                return Ok(());
+            }
+        };
+        let mut header = tar::Header::new_gnu();
+        header.set_size(bytes.len() as u64);
+        header.set_mode(0o600);
+        header.set_mtime(Utc::now().timestamp().unsigned_abs());
+        let path = format!("{DIRECTORY}/{name}");
+        let written = self.tar.append_data(&mut header, path, &*bytes);
+        written.context("cannot write the bundle")?;
+        self.contents.files.push(name.to_owned());
+        Ok(())
+    }
+
+    pub(super) fn finish(mut self) -> Result<Contents> {
+        if !self.contents.missing.is_empty() {
+            let text = self.contents.missing.join("\n") + "\n";
+            self.add("missing.txt", Ok(text.into_bytes()))?;
+        }
+        let file = self.tar.into_inner().and_then(GzEncoder::finish);
+        file.and_then(|it| it.sync_all())
+            .context("cannot write the bundle")?;
+        self.unfinished.0 = None;
+        Ok(self.contents)
+    }
+}
+
+/// A user's text as one harmless component of a path.
+pub(super) fn file_name(text: &str) -> String {
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_.".contains(it);
+    let characters = text.chars().map(|it| if is_plain(it) { it } else { '_' });
+    characters.take(200).collect()
+}

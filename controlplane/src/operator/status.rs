@@ -1,0 +1,238 @@
+//! `status`: collects what the controllers know about the cluster, and prints the verdict first.
+
+use super::answers::{Answer, Answers, Form};
+use super::polling::{required_newest, settled};
+use super::table::Table;
+use super::verdict::Health;
+use super::{
+    balancer, configs, disks, failures, health, mirror_status, partition_health, security,
+    storage_health, tiering, transactions,
+};
+use control_api::client::ControlClient;
+use control_api::message::NodeStatus;
+use control_api::security::SecuritySummary;
+use control_api::transactions::TransactionSummary;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+pub struct ClusterStatus {
+    health: Health,
+    newest: NodeStatus,
+    controllers: Table,
+    security: Option<SecuritySummary>,
+    transactions: Option<TransactionSummary>,
+    balancer: balancer::Summary,
+    responding: usize,
+    asked: usize,
+}
+
+impl ClusterStatus {
+    /// It fails only if no controller responds.
+    pub async fn read(client: &ControlClient, controllers: &[String]) -> anyhow::Result<Self> {
+        let answers = settled(client, controllers).await;
+        let newest = required_newest(&answers)?;
+        let image = &newest.image;
+        let (partitions, storage, security, transactions, balancer, reported, mirrors, disks) = tokio::join!(
+            partition_health::find(client, image),
+            storage_health::find(client, image),
+            security::summary(client, &answers, newest),
+            transactions::summary(client, &answers),
+            balancer::summary(client, image),
+            failures::warnings(client, image),
+            mirror_status::find(client, image),
+            disks::find(client, &answers)
+        );
+        let is_problem = |line: &String| line.starts_with("silent:");
+        let (silent, reported): (Vec<_>, Vec<_>) = reported.into_iter().partition(is_problem);
+        let problems = [
+            health::problems(&answers),
+            partitions.problems,
+            disks.problems,
+            silent,
+            mirrors.problems,
+            storage.problems,
+            Vec::from_iter(tiering::restore_problem(image)),
+        ];
+        let security_error = security.as_ref().err();
+        let security_error = security_error
+            .map(|it| format!("cannot fetch the listeners, users, ACLs and quotas: {it}"));
+        let warnings = [
+            partitions.warnings,
+            disks.warnings,
+            reported,
+            mirrors.warnings,
+            Vec::from_iter(balancer.warning.clone()),
+            storage.warnings,
+            Vec::from_iter(configs::batch_limit_warning(image)),
+            match &transactions {
+                Ok(transactions) => transactions::warnings(transactions, image),
+                Err(error) => vec![format!("cannot fetch the transactions: {error}")],
+            },
+            Vec::from_iter(security_error),
+        ];
+        Ok(ClusterStatus {
+            health: Health {
+                problems: problems.concat(),
+                warnings: warnings.concat(),
+            },
+            newest: newest.clone(),
+            controllers: raft_table(&answers),
+            security: security.ok(),
+            transactions: transactions.ok(),
+            balancer,
+            responding: answers.iter().filter(|(_, it)| it.is_ok()).count(),
+            asked: answers.len(),
+        })
+    }
+
+    pub fn into_health(self) -> Health {
+        self.health
+    }
+
+    /// JSON always has the state of the Raft groups.
+    pub fn answer(&self, form: Form, shows_raft: bool) -> Answer {
+        let text = match form {
+            Form::Json => format!("{:#}\n", self.json()),
+            Form::Table if shows_raft => format!("{}\n{}", self.text(), self.controllers.text()),
+            Form::Table => self.text(),
+        };
+        Answer {
+            text,
+            healthy: self.health.is_well(),
+        }
+    }
+
+    fn partition_count(&self) -> usize {
+        let topics = self.newest.image.topics.values();
+        topics.map(|topic| topic.partitions.len()).sum()
+    }
+
+    /// By broker.
+    fn listeners(&self) -> BTreeMap<i32, Vec<String>> {
+        let image = &self.newest.image;
+        let listeners = image.brokers.keys().filter_map(|id| {
+            let listeners = security::listeners(image, self.security.as_ref()?, *id);
+            Some((id.0, listeners))
+        });
+        listeners.collect()
+    }
+
+    fn json(&self) -> Value {
+        let image = &self.newest.image;
+        let security = self.security.as_ref();
+        json!({
+            "verdict": self.health.verdict(),
+            "healthy": self.health.is_well(),
+            "problems": self.health.problems,
+            "warnings": self.health.warnings,
+            "cluster_id": image.cluster_id,
+            "feature_level": self.newest.feature_level.0,
+            "brokers": image.brokers.len(),
+            "live_brokers": image.live_brokers().count(),
+            "topics": image.topics.len(),
+            "partitions": self.partition_count(),
+            "groups": self.newest.offset_groups,
+            "committed_offsets": self.newest.committed_offsets,
+            "transactions": self.transactions.as_ref().map(transactions::to_json),
+            "balancer": self.balancer.json,
+            "object_store": tiering::StoreSummary::of(image).map(|it| it.json()),
+            "listeners": self.listeners(),
+            "users": security.map(|it| it.users.len()),
+            "acls": security.map(|it| it.acl_count),
+            "quota_entities": security.map(|it| it.quota_entity_count),
+            "controllers": self.controllers.json(),
+        })
+    }
+
+    fn text(&self) -> String {
+        let image = &self.newest.image;
+        let mut text = self.health.text();
+        text += &format!(
+            "\ncluster {} at feature level {}: {} of {} brokers live, {} topics, {} partitions, {} groups with {} offsets\n",
+            match image.cluster_id.as_str() {
+                "" => "(not formed)",
+                id => id,
+            },
+            self.newest.feature_level,
+            image.live_brokers().count(),
+            image.brokers.len(),
+            image.topics.len(),
+            self.partition_count(),
+            self.newest.offset_groups,
+            self.newest.committed_offsets,
+        );
+        text += &format!(
+            "controllers: {} of {} respond\n",
+            self.responding, self.asked
+        );
+        text.extend(tiering::StoreSummary::of(image).map(|it| it.text()));
+        text.extend(self.transactions.as_ref().map(transactions::to_text));
+        text += &self.balancer.text;
+        text.extend(self.security.as_ref().map(|it| {
+            format!(
+                "{} users, {} ACLs, {} entities with quotas\n",
+                it.users.len(),
+                it.acl_count,
+                it.quota_entity_count
+            )
+        }));
+        for (id, listeners) in self.listeners() {
+            text += &format!("broker {id} listeners: {}\n", listeners.join(","));
+        }
+        text
+    }
+}
+
+fn raft_table(answers: &Answers) -> Table {
+    let mut table = Table::new(&[
+        "controller",
+        "node",
+        "version",
+        "group",
+        "role",
+        "leader",
+        "majority",
+        "term",
+        "log",
+        "applied",
+        "digest",
+        "snapshot",
+        "snapshot_age_s",
+        "follower_lag",
+    ]);
+    for (address, answer) in answers {
+        let Ok(node) = answer else {
+            let none = Value::Null;
+            let mut cells: [Value; 14] = std::array::from_fn(|_| none.clone());
+            cells[0] = json!(address);
+            cells[4] = json!("unreachable");
+            table.row(cells);
+            continue;
+        };
+        for group in &node.groups {
+            let lag = group.follower_lag.iter();
+            let lag = lag.map(|(id, entries)| (id.to_string(), json!(entries)));
+            // Nodes that have applied as much have equal ones.
+            let digest = group.digests.last();
+            let digest = digest.map(|(index, digest)| format!("{digest:08x}@{index}"));
+            table.row([
+                json!(address),
+                json!(node.node),
+                json!(node.version),
+                json!(group.name),
+                json!(group.role),
+                json!(group.leader),
+                // Only a leader knows whether a majority responds.
+                json!((group.role == "leader").then_some(group.has_majority)),
+                json!(group.term),
+                json!(group.last_log_index),
+                json!(group.applied_index),
+                json!(digest),
+                json!(group.snapshot_index),
+                json!(group.snapshot_age_ms.map(|age_ms| age_ms / 1000)),
+                Value::Object(lag.collect()),
+            ]);
+        }
+    }
+    table
+}
