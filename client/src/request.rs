@@ -82,7 +82,7 @@ requests! {
     IncrementalAlterConfigs 1: m::IncrementalAlterConfigsRequest<'_> => m::IncrementalAlterConfigsResponse<'a>;
     InitProducerId 4: m::InitProducerIdRequest<'_> => m::InitProducerIdResponse;
     ListGroups 5: m::ListGroupsRequest<'_> => m::ListGroupsResponse<'a>;
-    ListOffsets 6: m::ListOffsetsRequest<'_> => m::ListOffsetsResponse<'a>;
+    ListOffsets 9: m::ListOffsetsRequest<'_> => m::ListOffsetsResponse<'a>;
     ListPartitionReassignments 0: m::ListPartitionReassignmentsRequest<'_> => m::ListPartitionReassignmentsResponse<'a>;
     ListTransactions 0: m::ListTransactionsRequest<'_> => m::ListTransactionsResponse<'a>;
     Metadata 10: m::MetadataRequest<'_> => m::MetadataResponse<'a>;
