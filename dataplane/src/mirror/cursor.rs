@@ -246,7 +246,7 @@ impl<I: Io> Cursor<I> {
     /// The source had nothing new for this partition at that time, unless it has said so.
     pub(super) fn note_quiet_until(&self, wall_clock_ms: i64) {
         if self.is_caught_up.take() {
-            self.current_as_of_ms.update(|it| it.max(wall_clock_ms));
+            self.current_as_of_ms.set(wall_clock_ms);
         }
     }
 
@@ -374,8 +374,9 @@ impl<I: Io> Cursor<I> {
                     .get(&self.key.topic)
                     .map(|it| it.current_as_of_ms)
             });
-            let as_of_ms = self.current_as_of_ms.get().max(stored.unwrap_or(0));
-            now_ms > as_of_ms.saturating_add_unsigned(compaction.delete_retention_ms)
+            // A time far in the future came from a wrong clock, and proves nothing.
+            let is_recent = |ms: i64| now_ms.abs_diff(ms) <= compaction.delete_retention_ms;
+            !is_recent(self.current_as_of_ms.get()) && !stored.is_some_and(is_recent)
         }))
     }
 

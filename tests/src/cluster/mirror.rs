@@ -426,9 +426,13 @@ impl Destination {
                 latest.retain(|key, it| key.is_some() && it.3.is_some());
                 latest
             });
-            assert!(
-                copied == original,
-                "the copy of {place} has other latest values"
+            let keys = copied.keys().chain(original.keys());
+            let differing = keys.filter(|key| copied.get(*key) != original.get(*key));
+            let offsets = differing.map(|key| [&copied, &original].map(|it| Some(it.get(key)?.0)));
+            assert_eq!(
+                Vec::from_iter(offsets),
+                [[None; 2]; 0],
+                "the copy of {place} has other latest values than its source, at these offsets"
             );
         } else {
             let first = copied

@@ -37,3 +37,11 @@ fn a_promoted_copy_has_the_records_of_its_source_when_both_are_tiered() {
         .counts();
     assert!(counts.contains_key(&Effect::TieredCopyPromoted));
 }
+
+/// The copy is created by a broker whose clock is minutes ahead, and then falls behind.
+#[test]
+fn a_wrong_clock_does_not_hide_a_missed_tombstone() {
+    let kinds = Kinds::ALL.draw(6040).with(Kind::Backup);
+    let outcome = run_with(6040, LENGTH, 1, kinds.with(Kind::Compaction));
+    assert!(outcome.coverage.counts()[&Effect::MirroredTopicRecopied] > 0);
+}
