@@ -15,7 +15,7 @@ from applications import jvm, polling
 from applications.client import PARTITIONS, Client, Record, latest
 from cluster import ROOT, Cluster, free_port
 
-PAGE = ROOT / "docs/migrating-from-kafka.md"
+PAGE = ROOT / "docs/use/migrate.md"
 SECTION = "## Copy topics and offsets with MirrorMaker 2\n"
 MIRROR_MAKER = "org.apache.kafka.connect.mirror.MirrorMaker"
 KAFKA_SETTINGS = "transaction.state.log.num.partitions=1\nlog.cleaner.dedupe.buffer.size=2097152\n"

@@ -1,4 +1,4 @@
-"""Follows the standby procedures of the mirrors page: two clusters fail over and back twice, once by force."""
+"""Follows the standby procedures of the migration page: two clusters fail over and back twice, once by force."""
 
 import base64
 import json
@@ -14,7 +14,7 @@ TOPICS = ["orders", "balances"]
 def steps(heading, primary, standby):
     """The page's commands, with `primary` as its `east`."""
     names = {"east-1:9092": primary.addresses, "west-1:9092": standby.addresses, "east": primary.data.name, "west": standby.data.name}
-    return commands("mirrors.md", heading, names | {"left-behind": str(primary.data / "left-behind")})
+    return commands("use/migrate.md", heading, names | {"left-behind": str(primary.data / "left-behind")})
 
 
 def saved_records(site):

@@ -13,7 +13,7 @@ sys.path.append(str(ROOT / "tests" / "conformance"))
 
 import real  # noqa: E402
 
-PAGE = "migrating-from-kafka.md"
+PAGE = "use/migrate.md"
 WAVES = ["orders", "payments", "refunds"]
 SETTINGS = """authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 allow.everyone.if.no.acl.found=true
