@@ -1,4 +1,4 @@
-"""Records a release in tests/golden/releases: its public names, and an archive of data that it wrote. See docs/testing.md."""
+"""Records a release in tests/golden/releases: its public names, and an archive of data that it wrote. See docs/internals/testing.md."""
 
 import argparse
 import tempfile

@@ -1,7 +1,7 @@
 """Writes Rust code that compiles only while a release's public interface is intact.
 
 The input is rustdoc's JSON of the release. The output names public paths only, so items may move
-behind re-exports. cli/tests/release_api.rs compiles it. See docs/testing.md.
+behind re-exports. cli/tests/release_api.rs compiles it. See docs/internals/testing.md.
 """
 
 import argparse

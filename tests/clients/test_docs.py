@@ -1,6 +1,7 @@
-"""The manual: links and source paths resolve, every page can be reached, and the README stays short."""
+"""The manual: links and source paths resolve, every page can be reached, and the README and the manual stay short."""
 
 import re
+import subprocess
 from collections import Counter
 from pathlib import Path
 
@@ -8,6 +9,11 @@ from cluster import ROOT
 
 README = ROOT / "README.md"
 README_WORDS_MAX = 700
+MANUAL_PAGES_MAX = 26
+MANUAL_WORDS_MAX = 34_000
+GENERATED = {ROOT / f"docs/reference/{name}.md" for name in ("cli", "configuration", "kafka-apis", "metrics")}
+# Recordings of releases cannot change, and test_suite.py makes up pages.
+NAMES_UNCHECKED = [":!tests/golden", ":!tests/clients/test_suite.py"]
 SOURCES = [ROOT, *(ROOT / "dataplane" / crate / "src" for crate in ["", "base", "groups", "log", "net", "partition"])]
 PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("deploy/**/*.md")])
 
@@ -57,4 +63,24 @@ def test_source_files_named_in_the_internals_exist():
 
 
 def test_the_readme_is_short():
-    assert len(README.read_text().split()) <= README_WORDS_MAX
+    without_screens = re.sub(r"^```text\n.*?^```", "", README.read_text(), flags=re.MULTILINE | re.DOTALL)
+    assert len(without_screens.split()) <= README_WORDS_MAX
+
+
+def test_the_manual_is_short():
+    pages = set(ROOT.glob("docs/**/*.md")) - set(ROOT.glob("docs/internals/**/*.md")) - GENERATED
+    words = {str(page.relative_to(ROOT)): len(page.read_text().split()) for page in sorted(pages)}
+    assert 0 < len(words) <= MANUAL_PAGES_MAX, list(words)
+    assert sum(words.values()) <= MANUAL_WORDS_MAX, words
+
+
+def test_pages_named_in_sources_scripts_and_deployment_files_exist():
+    named = r"\bdocs/[A-Za-z0-9_/-]+\.md(#[A-Za-z0-9_-]+)?"
+    command = ["git", "grep", "--no-index", "--exclude-standard", "-IonE", named, "--", ".", *NAMES_UNCHECKED]
+    found = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True).stdout
+    broken = []
+    for line in found.splitlines():
+        path, _, anchor = line.rpartition(":")[2].partition("#")
+        if not (ROOT / path).exists() or (anchor and anchor not in anchors(ROOT / path)):
+            broken.append(line)
+    assert not broken, "\n".join(broken)

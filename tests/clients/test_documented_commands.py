@@ -25,7 +25,7 @@ def pattern_of(line):
 
 
 @pytest.mark.skipif(hosts.missing() is not None, reason=str(hosts.missing()))
-@pytest.mark.parametrize("pages", ["README.md docs/getting-started.md", "docs/security.md"])
+@pytest.mark.parametrize("pages", ["README.md docs/start.md", "docs/secure/overview.md"])
 @needs("kcat", "curl", "openssl")
 def test_the_commands_of_pages_work_in_one_directory(pages, tmp_path):
     text = "\n".join((ROOT / page).read_text() for page in pages.split())

@@ -17,7 +17,7 @@ sys.path[:0] = [str(ROOT / "bench"), str(ROOT / "tests/conformance"), str(ROOT /
 from driver.incidents import accounting, page  # noqa: E402
 from driver.incidents.accounting import Ack, RecordId  # noqa: E402
 
-PAGE = ROOT / "docs/incidents.md"
+PAGE = ROOT / "docs/concepts/performance.md"
 OBSTACLE = hosts.missing() or faulty_disk.missing()
 needs_root = pytest.mark.skipif(OBSTACLE is not None, reason=str(OBSTACLE))
 
@@ -47,16 +47,18 @@ def test_the_p99_includes_late_acknowledgements():
 
 def test_an_update_replaces_only_what_was_measured(tmp_path):
     expected = page.results_of(PAGE)
-    assert page.table(expected) in PAGE.read_text()
+    assert page.summary(expected) in PAGE.read_text()
     for file in (PAGE, PAGE.with_suffix(".json")):
         shutil.copy(file, tmp_path)
-    expected["power-loss"]["millrace"][0]["acks_1"]["lost"] = 123456
+    expected["power-loss"]["millrace"][0]["acks_all"]["lost"] = 123456
+    expected["power-loss"]["millrace"][0]["acks_1"]["lost"] = 654321
     newer = tmp_path / "newer.json"
     newer.write_text(json.dumps({"power-loss": {"millrace": expected["power-loss"]["millrace"]}}))
     done = bench(tmp_path / "out", "--from", newer, "--update", tmp_path / PAGE.name)
     assert done.returncode == 0, done.stderr
     assert page.results_of(tmp_path / PAGE.name) == expected
-    assert "123,456" in (tmp_path / PAGE.name).read_text()
+    assert "| 123,456 |" in (tmp_path / PAGE.name).read_text()
+    assert "| 123,456 / 654,321 |" in done.stdout
     newer.write_text("[]")
     assert "does not hold results" in bench(tmp_path / "out", "--from", newer).stderr
 

@@ -2,6 +2,7 @@
 
 import json
 import re
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from driver import report
@@ -13,12 +14,12 @@ TABLE = re.compile(r"^\| Incident \| Seconds without writes.*(\n\|.*)*", re.MULT
 ACKS = {"acks_all": "all", "acks_1": "1"}
 
 
-def outage(run: Run) -> str:
-    return " / ".join(f"{'' if run[it]['recovered'] else '>'}{run[it]['seconds_without_writes']:.1f}" for it in ACKS)
+def outage(run: Run, levels: Iterable[str] = ACKS) -> str:
+    return " / ".join(f"{'' if run[it]['recovered'] else '>'}{run[it]['seconds_without_writes']:.1f}" for it in levels)
 
 
-def losses(run: Run) -> str:
-    return " / ".join(report.number(run[it]["lost"]) for it in ACKS)
+def losses(run: Run, levels: Iterable[str] = ACKS) -> str:
+    return " / ".join(report.number(run[it]["lost"]) for it in levels)
 
 
 def latency(run: Run) -> str:
@@ -27,7 +28,8 @@ def latency(run: Run) -> str:
     return f"{report.number(figures['p99_before_ms'])} → {during}"
 
 
-COLUMNS = {"Seconds without writes": outage, "Records lost": losses, "p99 ms": latency}
+SUMMARY_COLUMNS = {"Seconds without writes": outage, "Records lost": losses}
+COLUMNS: dict[str, Callable[[Run], str]] = {**SUMMARY_COLUMNS, "p99 ms": latency}
 
 
 def cell(runs: list[Run], column: str) -> str:
@@ -39,6 +41,20 @@ def table(runs: Runs) -> str:
     names = [name for name in INCIDENTS if name in runs]
     rows = ([name, *(cell(runs[name].get(system, []), column) for column in COLUMNS for system in SYSTEMS)] for name in names)
     return report.table(["Incident", *titles], rows)
+
+
+def summary(runs: Runs) -> str:
+    """The table for the manual: only `acks=all`, so that a cell of one run has one figure."""
+    titles = [f"{column}: {system.title()}" for column in SUMMARY_COLUMNS for system in SYSTEMS]
+    names = [name for name in INCIDENTS if name in runs]
+    rows = (
+        [name, *(summary_cell(runs[name].get(system, []), column) for column in SUMMARY_COLUMNS for system in SYSTEMS)] for name in names
+    )
+    return report.table(["Incident", *titles], rows)
+
+
+def summary_cell(runs: list[Run], column: str) -> str:
+    return ", ".join("failed" if run.get("error") else SUMMARY_COLUMNS[column](run, ["acks_all"]) for run in runs)
 
 
 def merged(older: Runs, newer: Runs) -> Runs:
@@ -67,4 +83,4 @@ def results_of(page: Path) -> Runs:
 def update(page: Path, newer: Runs) -> None:
     runs = merged(results_of(page), newer)
     page.with_suffix(".json").write_text(json.dumps(runs, indent=1) + "\n")
-    page.write_text(TABLE.sub(lambda _: table(runs), page.read_text()))
+    page.write_text(TABLE.sub(lambda _: summary(runs), page.read_text()))
