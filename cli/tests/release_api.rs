@@ -1,6 +1,6 @@
 //! Programs that were written against the crates of a release still compile.
 //!
-//! A compile error in an included file is a breaking change. See docs/testing.md.
+//! A compile error in an included file is a breaking change. See docs/internals/testing.md.
 
 use clap::{Args, Command, FromArgMatches};
 use dataplane::broker::assembly::Shape;

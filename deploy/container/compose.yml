@@ -1,4 +1,4 @@
-# Three brokers, three controllers and Prometheus on one host. Build the image first: see docs/containers.md.
+# Three brokers, three controllers and Prometheus on one host. Build the image first: see docs/deploy/kubernetes.md.
 # Clients on the host connect to 127.0.0.1:9092, and clients in this network to broker-1:19092.
 name: millrace
 

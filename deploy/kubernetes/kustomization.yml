@@ -1,4 +1,4 @@
-# Needs Kubernetes 1.31 or newer, and a Secret named millrace: see docs/containers.md.
+# Needs Kubernetes 1.31 or newer, and a Secret named millrace: see docs/deploy/kubernetes.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

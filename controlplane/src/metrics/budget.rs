@@ -47,7 +47,7 @@ impl Omitted {
             WARNING.call_once(|| {
                 tracing::warn!(
                     series = ?self,
-                    "/metrics leaves out series; delete unused groups or raise --metrics-series-max (docs/monitoring.md)"
+                    "/metrics leaves out series; delete unused groups or raise --metrics-series-max (docs/operate/monitoring.md)"
                 );
             });
         }

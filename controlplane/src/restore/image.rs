@@ -38,7 +38,7 @@ pub(super) fn newest<'a>(
         if !continues(newest, other) {
             bail!(
                 "{file} and {other_file} come from different histories: leave out the file of each broker that was in service under \
-                 the outdated controllers (docs/backup-and-restore.md)"
+                 the outdated controllers (docs/operate/backup.md)"
             );
         }
     }

@@ -237,7 +237,7 @@ fn disk(data: &Path, id: Option<i32>) -> Finding {
         let is_denied = |it: &io::Error| it.kind() == ErrorKind::PermissionDenied;
         let advice = match error.downcast_ref().is_some_and(is_denied) {
             true => "make the broker's user the owner of the directory and all its files",
-            false => "restore the file, or replace this broker's disk (docs/deployment.md)",
+            false => "restore the file, or replace this broker's disk (docs/operate/cluster.md)",
         };
         return Finding::fatal(what, format!("{error:#}"), advice);
     }

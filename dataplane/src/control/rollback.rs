@@ -171,7 +171,7 @@ impl GuardedImage {
         tracing::error!(
             "this broker is ahead of the controllers, which were probably restored from an older copy: its metadata is at term {term}, \
              index {index}, but {}. The broker rejects writes and deletes nothing. To recover, stop the controllers and run \
-             `millrace-controller restore` with the metadata.image files of all brokers (docs/backup-and-restore.md)",
+             `millrace-controller restore` with the metadata.image files of all brokers (docs/operate/recovery.md)",
             halt.evidence
         );
     }

@@ -1,4 +1,4 @@
-# Resources are named after the release. See docs/containers.md for examples.
+# Resources are named after the release. See docs/deploy/kubernetes.md for examples.
 
 image:
   # There is no published image: build deploy/container/Containerfile and push it to your registry.
@@ -20,7 +20,7 @@ clusterConfig: {}
 brokers:
   # To lower this, drain the brokers with the highest ids and list them in upgrade.drainedBrokers.
   replicas: 3
-  # docs/containers.md says how to grow the volumes. An empty class is the default storage class.
+  # docs/deploy/kubernetes.md says how to grow the volumes. An empty class is the default storage class.
   storage: {size: 100Gi, className: ""}
   # A broker sizes its shards and buffers for the limits.
   resources:
@@ -169,7 +169,8 @@ tieredStorage:
     name: ""
     # Of the created account. IRSA needs eks.amazonaws.com/role-arn.
     annotations: {}
-  # How long an object stays after it has expired or its topic was deleted, such as 30m. Empty for the broker's default.
+  # How long an object stays after it has expired, such as 30m. Empty for the broker's default. A deleted topic's objects stay
+  # for the broker's tiered_restore_window instead, by default a day.
   deleteDelay: ""
 
 # Restricts incoming connections. The release's own pods can always reach the internal listener and the controllers.

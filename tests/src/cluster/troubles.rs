@@ -394,7 +394,7 @@ fn set(cluster: &Cluster, lasting: &Lasting, on: bool) {
 }
 
 /// Partitions of any process take nothing more, or controllers would still believe a process that said so. Such a replica counts as lost,
-/// so another loss would be the second: docs/durability.md says what that costs cached records.
+/// so another loss would be the second: docs/concepts/durability.md says what that costs cached records.
 fn has_failed_logs(cluster: &Cluster) -> bool {
     let processes = cluster.processes.borrow();
     let (control, replaced) = (cluster.control.borrow(), &cluster.replaced_with_failed_logs);

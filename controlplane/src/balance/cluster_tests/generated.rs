@@ -121,7 +121,7 @@ fn check_move(cluster: &Cluster, before: &MetaState, it: &AutomaticMove, seed: u
     }
 }
 
-/// Prints the time of each round. In an optimized build, that is the figure in docs/balancing.md.
+/// Prints the time of each round. Use an optimized build to measure it.
 #[test]
 #[allow(
     clippy::disallowed_methods,

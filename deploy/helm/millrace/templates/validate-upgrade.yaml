@@ -34,7 +34,7 @@
 {{- range dig "spec" "volumeClaimTemplates" list $set }}
 {{- $size := .spec.resources.requests.storage }}
 {{- if ne (include "millrace.quantity" $size) (include "millrace.quantity" $values.storage.size) }}
-{{- $problems = append $problems (printf "%ss.storage.size must stay %s while the StatefulSet exists: see \"Grow the volumes\" in docs/containers.md" $component $size) }}
+{{- $problems = append $problems (printf "%ss.storage.size must stay %s while the StatefulSet exists: see \"Grow the volumes\" in docs/deploy/kubernetes.md" $component $size) }}
 {{- end }}
 {{- $class := .spec.storageClassName | default "" }}
 {{- if ne $class $values.storage.className }}
