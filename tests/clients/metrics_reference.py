@@ -9,8 +9,8 @@ HEADER = """\
 
 <!-- Generated. To update it, run tests/clients/test_monitoring.py with MILLRACE_WRITE_DOCS=1. -->
 
-Every metric that `/metrics` exports. [Monitoring](../operate/monitoring.md) explains how to scrape them. A series with labels appears once the
-topic, group or event that it describes exists. `--partition-metrics false` removes those with the label `partition`.
+Every metric that `/metrics` exports. [Monitoring](../operate/monitoring.md) explains how to scrape them. A series with labels appears
+once the topic, group or event that it describes exists. `--partition-metrics false` removes those with the label `partition`.
 """
 
 
