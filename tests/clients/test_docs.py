@@ -56,7 +56,7 @@ def test_source_files_named_in_the_internals_exist():
     missing = [
         f"{page.name}: {path}"
         for page in ROOT.glob("docs/internals/*.md")
-        for path in re.findall(r"[\w/]+\.rs\b", page.read_text())
+        for path in re.findall(r"[\w/]+\.rs\b", re.sub(r"https://\S+", "", page.read_text()))
         if not any((source / path).exists() for source in SOURCES)
     ]
     assert missing == []
