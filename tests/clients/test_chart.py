@@ -47,7 +47,7 @@ def test_names_and_selectors_are_those_of_installed_clusters():
 
 
 def test_the_examples_of_the_manual_render():
-    examples = re.findall(r"^```yaml\n(.*?)^```", (ROOT / "docs/containers.md").read_text(), re.MULTILINE | re.DOTALL)
+    examples = re.findall(r"^```yaml\n(.*?)^```", (ROOT / "docs/deploy/kubernetes.md").read_text(), re.MULTILINE | re.DOTALL)
     assert examples
     for values in examples:
         chart.render(values)

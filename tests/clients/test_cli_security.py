@@ -2,7 +2,6 @@
 
 import os
 import pty
-import re
 import select
 import stat
 import subprocess
@@ -13,10 +12,11 @@ from pathlib import Path
 import pytest
 from confluent_kafka.admin import AdminClient
 
-from cluster import ROOT, RUN_SECONDS_MAX, Cluster, free_port, script, wait_until
+from cluster import RUN_SECONDS_MAX, Cluster, free_port, script, wait_until
 from millrace_command import SECONDS_MAX, error, output, program, result, run
 from secure import ADMIN, MECHANISMS, Authority, LoginFailed, SecureCluster, acl, password_of
 from skips import needs
+from test_tls import issue_as_documented
 
 LISTENERS = {"SECURE": "SASL_SSL", "LOGIN": "SASL_PLAINTEXT", "MUTUAL": "SSL", "OPEN": "PLAINTEXT", "SHORT": "SASL_SSL"}
 OVERRIDES = [
@@ -146,10 +146,9 @@ def test_each_mistake_has_its_own_message(secured):
 @needs("openssl")
 def test_the_host_name_is_verified_unless_that_is_turned_off(tmp_path):
     # The manual's commands make a certificate for millrace-1.example.com.
-    [commands] = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/listeners.md").read_text(), re.DOTALL)
-    subprocess.run(["bash", "-ec", commands], cwd=tmp_path, capture_output=True, check=True, timeout=SECONDS_MAX)
-    ca = tmp_path / "listener-ca.pem"
-    stores = {"ssl_keystore_location": tmp_path / "listener.pem", "ssl_truststore_location": ca}
+    host = issue_as_documented(tmp_path)
+    ca = host / "listener-ca.pem"
+    stores = {"ssl_keystore_location": host / "listener.pem", "ssl_key_location": host / "listener.key", "ssl_truststore_location": ca}
     with SecureCluster({"SECURE": "SASL_SSL"}, ssl_endpoint_identification_algorithm="none", **stores) as cluster:
         assert "not valid for this host name" in error("topic", "list", *client(cluster, ssl_ca_location=ca))
         for value in ("", "none"):

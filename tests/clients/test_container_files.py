@@ -312,7 +312,7 @@ def test_the_chart_with_tls_sasl_acls_and_load_balancers(engine, tmp_path):
     """
     objects = chart.render(values, release="events")
     control, internal, public = (Authority(tmp_path / "keys", name) for name in ("control", "internal", "public"))
-    # The certificates have the names that docs/containers.md lists.
+    # The certificates have the names that docs/deploy/kubernetes.md lists.
     secrets = {
         "cluster": CLUSTER_SECRET,
         "password": {"password": "a long password"},

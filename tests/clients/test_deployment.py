@@ -1,4 +1,4 @@
-"""Builds the packages and runs every command of the deployment and backup pages on hosts with a real systemd and the units' sandbox."""
+"""Builds the packages and runs the manual's procedures for packaged hosts, on hosts with a real systemd and the units' sandbox."""
 
 import contextlib
 import json
@@ -22,6 +22,20 @@ VARIABLES = "2. Set the variables"
 HEALTHY = "Wait until the cluster is healthy"
 READY = "curl -fs --retry 60 --retry-delay 1 --retry-all-errors http://127.0.0.1:10092/readyz"
 RECORDS = [str(number) for number in range(1, 101)]
+# Every command of deploy/linux.md runs, and those under these headings of other pages.
+OPERATIONS = {
+    "operate/cluster.md": ["Replace a failed host", "Replace a broker's disk", "Retire a broker"],
+    "operate/backup.md": ["Back up the controllers", "All controllers are lost"],
+}
+
+
+def commands_of(page):
+    """The `sh` blocks of a page, by heading."""
+    commands = {}
+    for section in re.split(r"^#+ ", (ROOT / "docs" / page).read_text(), flags=re.MULTILINE):
+        if blocks := re.findall(r"```sh\n(.*?) *```", section, flags=re.DOTALL):
+            commands[section.partition("\n")[0]] = [textwrap.dedent(block) for block in blocks]
+    return commands
 
 
 class Deployment:
@@ -29,11 +43,9 @@ class Deployment:
 
     def __init__(self, network, directory, packages, cleanup):
         self.network, self.directory, self.packages, self.cleanup = network, directory, packages, cleanup
-        self.commands = {}
-        pages = "".join((ROOT / "docs" / page).read_text() for page in ("deployment.md", "backup-and-restore.md"))
-        for section in re.split(r"^#+ ", pages, flags=re.MULTILINE):
-            if blocks := re.findall(r"```sh\n(.*?) *```", section, flags=re.DOTALL):
-                self.commands[section.partition("\n")[0]] = [textwrap.dedent(block) for block in blocks]
+        self.commands = commands_of("deploy/linux.md")
+        for page, headings in OPERATIONS.items():
+            self.commands |= {heading: commands_of(page)[heading] for heading in headings}
         self.unused = set(self.commands) - {VARIABLES}
         self.hosts, self.variables = {}, {}
 
@@ -51,7 +63,7 @@ class Deployment:
         return host
 
     def shell(self, host, script):
-        return host.run(self.variables.get(host, "") + script)
+        return host.run("export HOME=/srv\n" + self.variables.get(host, "") + script)
 
     def follow(self, heading, *targets, between=""):
         """`between` stands for what the page describes in words between two blocks of commands."""
@@ -63,6 +75,18 @@ class Deployment:
             (host.home / "millrace.secret").write_text(secret)
             self.variables[host] = self.commands[VARIABLES][0].replace("ID=1\n", f"ID={host.number}\n")
         self.follow("3. Write the settings", *targets)
+
+    def form_cluster(self, one, two, three):
+        """Follows "Three hosts" on hosts that have the package, and returns the cluster secret."""
+        self.follow("1. Create the secret", one)
+        secret = (one.home / "millrace.secret").read_text()
+        self.configure(secret, one, two, three)
+        self.follow("4. Start the controllers", one, two, three)
+        self.follow("5. Wait for the controllers", two)
+        self.follow("6. Start the brokers", one, two, three)
+        self.follow("7. Set the replication defaults", two)
+        self.follow("8. Try the cluster", three)
+        return secret
 
     def in_sync(self, host):
         """The ISR of each partition of the page's topic, once the cluster is healthy."""
@@ -161,13 +185,7 @@ def test_the_deployment_page_works_as_written(deployment):
 
     two, three = deployment.boot("two", 2), deployment.boot("three", 3)
     deployment.follow("Install", two, three)
-    deployment.follow("1. Create the secret", one)
-    secret = (one.home / "millrace.secret").read_text()
-    deployment.configure(secret, one, two, three)
-    deployment.follow("4. Start the controllers", one, two, three)
-    deployment.follow("5. Set the replication defaults", two)
-    deployment.follow("6. Start the brokers", one, two, three)
-    deployment.follow("7. Try the cluster", three)
+    secret = deployment.form_cluster(one, two, three)
     assert deployment.in_sync(one) == [[1, 2, 3]] * 3
 
     # The lowest id is the one that forms new clusters, so it is the hardest to replace.
@@ -204,5 +222,63 @@ def test_the_deployment_page_works_as_written(deployment):
         'test -z "$(pgrep millrace)"; test ! -e /usr/bin/millrace; test -s /etc/millrace/secret; test -d /var/lib/millrace/broker/topics'
     )
     assert deployment.records(four) == RECORDS
-    deployment.shell(four, "millrace-controller configs set num.partitions=2")
+    deployment.shell(four, "millrace cluster config --set num.partitions=2")
     assert deployment.unused == set()
+
+
+@pytest.mark.timeout(900)
+@needs("openssl")
+def test_the_cluster_is_secured_as_written_and_a_host_is_then_replaced(deployment):
+    steps = commands_of("secure/overview.md")
+    del steps["Try it"]  # test_documented_commands.py runs it.
+    create_cas, issue = steps.pop("1. Create the certificates")
+    (admit,) = steps.pop("6. Admit an application")
+    deployment.commands |= steps
+    deployment.unused |= set(steps)
+    one, two, three = (deployment.boot(name, number) for number, name in enumerate(["one", "two", "three"], 1))
+    deployment.follow("Install", one, two, three)
+    secret = deployment.form_cluster(one, two, three)
+    operator = deployment.directory / "operator"
+    operator.mkdir()
+
+    def configure(host):
+        name = f"millrace-{host.number}.example.com"
+        shutil.copytree(operator / name, host.home / name)
+        deployment.follow("2. Configure each host", host)
+
+    def create_profile(host):
+        (host.home / "admin.properties").write_text(admin)
+        deployment.follow("5. Create a profile", host)
+        deployment.variables[host] += steps["5. Create a profile"][0].splitlines(keepends=True)[-1]
+
+    subprocess.run(["bash", "-euc", create_cas + issue], cwd=operator, capture_output=True, check=True)
+    for host in (one, two, three):
+        configure(host)
+    deployment.follow("3. Start the cluster", one, two, three)
+    deployment.follow("4. Create the administrator", one)
+    admin = (one.home / "admin.properties").read_text()
+    for host in (one, two, three):
+        create_profile(host)
+    deployment.follow(HEALTHY, two)
+    deployment.shell(two, "exec <<<shop-password\n" + admit)
+    assert not deployment.unused & set(steps)
+    assert "User:shop" in deployment.shell(three, "millrace status && millrace acl list")
+
+    # The application may produce and nothing else, and nothing is served without credentials.
+    (two.home / "shop.properties").write_text(re.sub(r"username=.*\n(.*)=.*", r"username=shop\n\1=shop-password", admin))
+    as_shop = '--bootstrap "$HOST:9093" --command-config shop.properties'
+    deployment.shell(two, f"echo 101 | millrace topic produce orders {as_shop}")
+    assert "authoriz" in deployment.shell(two, f"! millrace topic consume orders --until-end {as_shop} 2>&1").lower()
+    two.run("! (exec 3<>/dev/tcp/127.0.0.1/9092)")
+    assert "TLS" in deployment.shell(two, "unset MILLRACE_CLIENT_PROFILE; ! millrace quorum status 2>&1")
+
+    one.destroy()
+    spare = deployment.boot("spare", 1)
+    deployment.follow("Install", spare)
+    deployment.configure(secret, spare)
+    subprocess.run(["bash", "-euc", issue], cwd=operator, capture_output=True, check=True)
+    configure(spare)
+    create_profile(spare)
+    deployment.follow("Replace a failed host", spare)
+    deployment.follow(HEALTHY, spare)
+    assert sorted(deployment.shell(spare, "millrace topic consume orders --until-end").split(), key=int) == [*RECORDS, "101"]

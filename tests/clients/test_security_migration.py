@@ -1,4 +1,4 @@
-"""A running plaintext cluster moves to SASL_SSL by the rolling restarts of docs/security-migration.md, under load, and loses nothing."""
+"""A running plaintext cluster moves to SASL_SSL by the rolling restarts of docs/secure/overview.md, under load, and loses nothing."""
 
 import socket
 import threading

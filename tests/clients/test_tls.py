@@ -1,4 +1,4 @@
-"""Brokers, controllers and operators' commands that speak mutual TLS, with certificates made as docs/security.md says."""
+"""Brokers, controllers and operators' commands that speak mutual TLS, with certificates made as docs/secure/overview.md says."""
 
 import os
 import re
@@ -17,15 +17,18 @@ pytestmark = needs("openssl")
 NAMES = ("MILLRACE_TLS_CERT", "MILLRACE_TLS_KEY", "MILLRACE_TLS_CA")
 
 
+def issue_as_documented(directory, more_names=""):
+    """Runs the manual's commands, and returns the first host's directory. `more_names` extends each subjectAltName."""
+    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/secure/overview.md").read_text(), re.DOTALL)
+    commands = "".join(block for block in blocks if "openssl req -x509" in block).replace("DNS:$host", f"DNS:$host{more_names}")
+    subprocess.run(["bash", "-ec", commands], cwd=directory, capture_output=True, timeout=60, check=True)
+    return directory / "millrace-1.example.com"
+
+
 def certificates(directory):
-    """The variables that the commands of docs/security.md export, after they were typed into a shell in the directory."""
-    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "docs" / "security.md").read_text(), re.DOTALL)
-    commands = next(block for block in blocks if "openssl req -x509" in block)
-    shell = subprocess.run(
-        ["bash", "-ec", commands + "env -0"], cwd=directory, capture_output=True, text=True, timeout=60, check=True
-    )
-    variables = dict(one.split("=", 1) for one in shell.stdout.split("\0") if "=" in one)
-    return {name: variables[name] for name in NAMES}
+    """The variables that turn on mutual TLS for a cluster on loopback."""
+    host = issue_as_documented(directory, ",DNS:localhost,IP:127.0.0.1")
+    return {name: str(host / file) for name, file in zip(NAMES, ("cluster.pem", "cluster.key", "cluster-ca.pem"), strict=True)}
 
 
 @pytest.fixture(scope="module")
