@@ -1,4 +1,4 @@
-"""What docs/cluster-operations.md describes, on three brokers: throttles, cordons, stopped brokers, reserved names, lag and escaping."""
+"""What docs/operate/cluster.md describes, on three brokers: throttles, cordons, stopped brokers, reserved names, lag and escaping."""
 
 import contextlib
 import json

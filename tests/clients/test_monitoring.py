@@ -211,6 +211,8 @@ def test_each_alert_has_a_rule_test_and_a_troubleshooting_section():
 def test_every_metric_that_is_defined_or_queried_is_in_the_reference():
     name = r"(?:millrace|kafka|process)_[a-z_]*[a-z]"
     named = set()
+    for page in ROOT.glob("docs/operate/*.md"):
+        named |= set(re.findall(rf"`({name})`", page.read_text()))
     for file in [RULES / "alerts.yml", ROOT / "deploy/grafana/millrace.json", ROOT / "docs/troubleshooting.md"]:
         named |= {it.removesuffix("_bucket") for it in re.findall(rf"\b{name}\b", file.read_text())}
     for folder in ["dataplane", "controlplane/src", "controlplane/api/src", "common"]:

@@ -24,12 +24,12 @@ def test_the_version_is_higher_than_that_of_a_release(release):
     assert numbers(release_names.version(current_programs())) > numbers(released)
 
 
-def test_the_programs_the_chart_and_the_upgrade_page_have_the_same_version():
+def test_the_programs_the_chart_and_the_release_notes_have_the_same_version():
     for program in release_names.PROGRAMS:
         assert release_names.version(current_programs(), program) == VERSION
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     assert chart["version"] == chart["appVersion"] == VERSION
-    page = (ROOT / "docs/upgrades.md").read_text()
+    page = (ROOT / "docs/reference/releases.md").read_text()
     assert f"The current version is {VERSION}, and its newest feature level is {release_names.newest_level(ROOT)}." in page
 
 

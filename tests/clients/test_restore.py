@@ -1,4 +1,4 @@
-"""Controllers restored from an older copy: brokers halt, and the procedure in docs/backup-and-restore.md brings the cluster back."""
+"""Controllers restored from an older copy: brokers halt, and the procedure in docs/operate/backup.md brings the cluster back."""
 
 import contextlib
 import os
@@ -68,7 +68,7 @@ def copy_images(cluster, directory):
 
 def restore(cluster, directory, number):
     """Runs the command as the documentation prints it."""
-    (command,) = re.findall(r"^ +(millrace-controller restore .*)$", (ROOT / "docs" / "backup-and-restore.md").read_text(), re.MULTILINE)
+    (command,) = re.findall(r"^ +(millrace restore .* --metadata .*)$", (ROOT / "docs/operate/backup.md").read_text(), re.MULTILINE)
     path = f"{cluster.binary('millrace-controller').parent}:{os.environ['PATH']}"
     environment = {**os.environ, "PATH": path, "CONTROLLER_DATA": str(cluster.data / f"controller-{number}")}
     return subprocess.run(["sh", "-c", command], cwd=directory, env=environment, capture_output=True, text=True, timeout=60, check=False)

@@ -17,8 +17,9 @@ from cluster import ROOT, wait_until
 from millrace_command import SECONDS_MAX, program
 from secure import ADMIN, SecureCluster, password_of
 
-PAGES = ["cluster-operations", "balancing", "consumer-groups", "quotas", "transactions", "corruption", "replica-failures"]
+PAGES = ["operate/cluster", "operate/recovery", "use/groups", "use/transactions", "secure/authorization"]
 ORDERS = ("orders", "-p", 4, "-r", 3)
+RETIRED_BROKER = 3
 
 
 class Runbooks:
@@ -29,7 +30,7 @@ class Runbooks:
         for page in PAGES:
             for section in re.split(r"^#+ ", (ROOT / "docs" / f"{page}.md").read_text(), flags=re.MULTILINE):
                 text = "".join(map(textwrap.dedent, re.findall(r"```sh\n(.*?) *```", section, flags=re.DOTALL))).replace("\\\n", "")
-                if lines := re.findall(r"^(?:millrace|systemctl) .*", text, flags=re.MULTILINE):
+                if lines := re.findall(r"^ *((?:millrace|systemctl) .*?)(?: &&)?$", text, flags=re.MULTILINE):
                     self.lines[section.partition("\n")[0]] = lines
         self.environment = {"XDG_CONFIG_HOME": str(cluster.data / "config"), "PATH": os.environ["PATH"]}
         self.settings = {
@@ -81,7 +82,7 @@ class Runbooks:
                 continue
             line = re.sub(r"millrace-(\d)\.example\.com:12092", lambda it: self.cluster.listen_address("controller", int(it[1])), line)
             line = re.sub(r"millrace-(\d)\.example\.com:9093", lambda it: self.cluster.address("CLIENT", int(it[1])), line)
-            line = line.replace("/etc/millrace/secret", str(self.cluster.secret_file))
+            line = line.replace("/etc/millrace/secret", str(self.cluster.secret_file)).replace("$ID", str(RETIRED_BROKER))
             done = self.in_terminal(shlex.split(line, comments=True)[1:], b"y\n")
             assert done.returncode == 0, done
             outputs.append(done.stdout)
@@ -157,6 +158,13 @@ def test_quotas(book):
     book.follow("Connections")
 
 
+def test_acls(book):
+    before = book.result("acl", "list")
+    listed = book.follow("Manage ACLs")[-3]
+    assert "User:etl" in listed and "User:shop" not in listed
+    assert {it["principal"] for it in book.result("acl", "list") if it not in before} == {"User:billing", "User:*"}
+
+
 def test_groups(book):
     book.output("topic", "consume", "orders", "--group", "workers", "--partition", "0,1", "--until-end")
     described = book.cluster.execute("controller", "groups", "describe", "workers", "--json", "--command-config", book.properties)
@@ -181,6 +189,16 @@ def test_a_streams_group_is_configured_and_described(book):
     assert "orders" in book.follow("Streams groups")[-1]
     assert book.result("group", "config", "word-count") == [{"config": "streams.num.standby.replicas", "value": "1", "source": "group"}]
     book.output("group", "delete", "word-count")
+
+
+@pytest.mark.parametrize(
+    ("heading", "key", "value"),
+    [("The offsets topic", "offsets.topic.enable", "true"), ("Flink and idle ids", "transaction.max.timeout.ms", "3600000")],
+)
+def test_a_feature_is_configured_for_the_cluster(book, heading, key, value):
+    book.follow(heading)
+    assert {"config": key, "value": value, "source": "cluster"} in book.result("cluster", "config", "--broker", 2)
+    book.output("cluster", "config", "--unset", key)
 
 
 def test_deleting_records_asks_first(book):
@@ -266,8 +284,8 @@ def test_restart_and_elections(book):
     wait_until(lambda: book.partitions()[0]["leader"] == 3, "the preferred leader")
     assert "may lose acknowledged records" in book.error("partition", "elect", "orders", "--unclean")
     assert "every offline partition" in book.error("partition", "elect", "--unclean")
-    (heading,) = [heading for heading, lines in book.lines.items() if "--unclean" in lines[0]]
-    assert "unchanged" in book.follow(heading)[0]
+    assert "unchanged" in book.follow("A partition has no leader")[0]
+    book.follow("Acknowledge a loss")
     book.output("topic", "delete", "fragile")
 
 
@@ -280,14 +298,14 @@ def test_the_balancer(book):
     assert states == ["maintenance", "plan"]
     book.follow("Speed")
     wait_until(lambda: book.result("balancer")["manual_topics"] == [], "the topic to be included")
-    assert "balancer on" in book.follow("See what it does")[0]
+    assert "balancer on" in book.follow("The balancer")[0]
 
 
 def test_brokers(book):
     book.output("cluster", "config", "--set", "balancer.disk.max.percent=100")
     book.follow("Racks")
     before = {"remove": lambda: wait_for_session(book)}
-    book.follow("Remove a broker", systemctl=lambda: book.cluster.kill("broker", 3, signal.SIGTERM), before=before)
+    book.follow("Retire a broker", systemctl=lambda: book.cluster.kill("broker", RETIRED_BROKER, signal.SIGTERM), before=before)
     assert [it["broker"] for it in book.result("brokers")] == [1, 2, 4]
     assert all(sorted(it["isr"]) == [1, 2, 4] for it in book.partitions())
 
@@ -321,5 +339,5 @@ def test_controllers_and_backups(book):
 
 
 def test_no_runbook_was_left_out(book):
-    """`top` has a test of its own."""
-    assert set(book.lines) == {"Watch the cluster"}
+    """`top` has a test of its own, and `test_deployment.py` replaces hosts and disks."""
+    assert set(book.lines) == {"Watch the cluster", "Replace a failed host", "Replace a broker's disk"}
