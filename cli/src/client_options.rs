@@ -1,8 +1,9 @@
 //! The options that all commands share that connect to brokers.
 
+use crate::client_properties::{self, ClientProperties};
 use crate::output::Format;
 use crate::target::{self, Access, Brokers, Connected, Identity, Sources};
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use clap::Args;
 use kafka_client::Client;
 use kafka_client::settings::{Settings, parse_addresses};
@@ -25,6 +26,9 @@ pub(crate) struct BrokerOptions {
     /// A properties file with the TLS and SASL settings, in the keys of Kafka's Java client or of librdkafka
     #[arg(long, global = true, env = "MILLRACE_COMMAND_CONFIG", value_name = "FILE", value_parser = parse::path())]
     command_config: Option<PathBuf>,
+    /// Set one property of --command-config, overriding the file; repeatable. A property that is unknown or has no effect is an error
+    #[arg(id = client_properties::FLAG, short = 'X', global = true, value_name = "KEY=VALUE")]
+    properties: Vec<String>,
 }
 
 #[derive(Args)]
@@ -38,8 +42,20 @@ pub(crate) struct ClientOptions {
 
 impl BrokerOptions {
     pub(crate) fn load(&self) -> Result<Brokers> {
-        let settings = Settings::install(self.command_config.as_deref(), "millrace")?;
-        let addresses = settings.bootstrap_addresses(Addresses::concat(&self.bootstrap))?;
+        client_properties::check_none_dropped(&self.properties)?;
+        let properties = ClientProperties::parse(&self.properties)?;
+        let file = self.command_config.as_deref();
+        let settings = Settings::install_with_overrides(file, &properties.overrides, "millrace")?;
+        // Beside -X, `bootstrap` can come only from a variable or a profile, which rank lower.
+        let given = match properties.bootstrap {
+            Some(text) => {
+                parse_addresses(text)
+                    .map_err(|why| anyhow!("-X bootstrap.servers: {why}"))?
+                    .0
+            }
+            None => Addresses::concat(&self.bootstrap),
+        };
+        let addresses = settings.bootstrap_addresses(given)?;
         Ok(Brokers {
             addresses,
             settings,

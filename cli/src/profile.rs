@@ -1,10 +1,11 @@
 //! Connection profiles: named files with the values of the flags that choose a cluster. They hold paths to secrets, never secrets.
 
-use crate::output::{self, Format};
+use crate::output::Format;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::{Args, Subcommand};
 use controlplane::operator::Table;
 use process_support::parse::{self, without_bom};
+use process_support::printable::Printable;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fs;
@@ -78,6 +79,10 @@ impl Profile {
             let mut text = items
                 .with_context(|| format!("`{name}` must be a string"))?
                 .join(",");
+            ensure!(
+                position < 2 || !text.trim().is_empty(),
+                "`{name}` is empty; give it a path, or remove the line"
+            );
             if position >= 2 && !text.starts_with('~') {
                 text = path.with_file_name("").join(text).display().to_string();
             }
@@ -118,21 +123,48 @@ pub(crate) enum Command {
     Create(Create),
     /// List the profiles
     #[command(alias = "ls")]
-    List {
-        /// Print JSON instead of text
-        #[arg(long)]
-        json: bool,
-    },
+    List(Output),
     /// Make a profile the current one. It applies unless --profile, --bootstrap, --controllers, --command-config or one of their variables is set
     Use {
         /// The profile [default: none, so that commands reach a local cluster]
         name: Option<String>,
+        #[command(flatten)]
+        output: Output,
     },
     /// Delete a profile. The files that it names stay
     Delete {
         /// The profile
         name: String,
+        #[command(flatten)]
+        output: Output,
     },
+    /// Print the name of the profile that commands would use, for a shell prompt. Without one, print nothing
+    Prompt {
+        /// The text to print, in which %s is the name
+        #[arg(short, long, default_value = "%s", conflicts_with = "json")]
+        format: String,
+        #[arg(from_global)]
+        profile: Option<String>,
+        #[command(flatten)]
+        output: Output,
+    },
+}
+
+#[derive(Args)]
+pub(crate) struct Output {
+    /// Print JSON instead of text
+    #[arg(long)]
+    json: bool,
+}
+
+impl Output {
+    fn format(&self) -> Format {
+        if self.json {
+            Format::Json
+        } else {
+            Format::Text
+        }
+    }
 }
 
 /// The ids differ from [`KEYS`], so that no profile supplies their defaults.
@@ -164,25 +196,59 @@ pub(crate) struct Create {
     /// Replace a profile of this name
     #[arg(long)]
     replace: bool,
+    #[command(flatten)]
+    output: Output,
 }
 
 pub(crate) fn run(command: Command) -> Result<()> {
     match command {
         Command::Create(options) => create(&options),
-        Command::List { json } => list(if json { Format::Json } else { Format::Text }),
-        Command::Use { name } => {
+        Command::List(output) => list(output.format()),
+        Command::Use { name, output } => {
             if let Some(name) = &name {
                 Profile::load(&existing(name)?)?;
             }
-            write(&directory()?.join(CURRENT_FILE), &name.unwrap_or_default())
+            write(
+                &directory()?.join(CURRENT_FILE),
+                name.as_deref().unwrap_or_default(),
+            )?;
+            output.format().print("", &json!({"profile": name}))
         }
-        Command::Delete { name } => {
+        Command::Delete { name, output } => {
             let path = existing(&name)?;
             if current()?.as_ref() == Some(&name) {
                 write(&directory()?.join(CURRENT_FILE), "")?;
             }
-            fs::remove_file(&path).with_context(|| format!("cannot delete {}", path.display()))
+            fs::remove_file(&path).with_context(|| format!("cannot delete {}", path.display()))?;
+            output
+                .format()
+                .print("", &json!({"profile": name, "status": "deleted"}))
         }
+        Command::Prompt {
+            format,
+            profile,
+            output,
+        } => {
+            let name = in_effect(profile);
+            let text = name
+                .as_ref()
+                .map(|it| format.replace("%s", &Printable(it).to_string()) + "\n");
+            output
+                .format()
+                .print(&text.unwrap_or_default(), &json!({"profile": name}))
+        }
+    }
+}
+
+/// The profile that a command without other flags would use. A prompt has no place for errors.
+fn in_effect(chosen: Option<String>) -> Option<String> {
+    let is_set = |key: &&str| {
+        let value = std::env::var_os(format!("MILLRACE_{}", key.to_uppercase()));
+        value.is_some_and(|it| !it.is_empty())
+    };
+    match chosen.filter(|it| !it.is_empty()) {
+        None if !KEYS[..CLUSTER_KEYS].iter().any(is_set) => current().ok().flatten(),
+        chosen => chosen,
     }
 }
 
@@ -223,12 +289,10 @@ fn create(options: &Create) -> Result<()> {
         "name a cluster with --bootstrap, --controllers or --command-config"
     );
     write(&path, &profile.to_toml())?;
-    output::write(
-        format!(
-            "wrote {}; select it with `millrace profile use {name}`\n",
-            path.display()
-        )
-        .as_bytes(),
+    let path = path.display().to_string();
+    options.output.format().print(
+        &format!("wrote {path}; select it with `millrace profile use {name}`\n"),
+        &json!({"profile": name, "status": "created", "path": path}),
     )
 }
 

@@ -9,6 +9,7 @@ use clap::{Args, Subcommand};
 use controlplane::operator::Table;
 use kafka_client::Client;
 use kafka_client::error::check;
+use process_support::parse::{self, BYTES};
 use serde_json::json;
 use std::collections::BTreeMap;
 use wire::Array;
@@ -44,7 +45,7 @@ enum Command {
     Set {
         #[command(flatten)]
         entity: Entity,
-        /// A quota and its limit, such as producer_byte_rate=10485760
+        /// A quota and its limit, such as producer_byte_rate=10MiB. Rates are per second
         #[arg(required = true, value_name = "QUOTA=LIMIT", value_parser = parse_limit)]
         limits: Vec<(String, f64)>,
     },
@@ -81,10 +82,16 @@ struct Entity {
     default_ip: bool,
 }
 
-fn parse_limit(text: &str) -> Result<(String, f64), &'static str> {
+fn parse_limit(text: &str) -> Result<(String, f64), String> {
     let (key, value) = parse_pair(text)?;
-    let value = value.trim().parse().ok().filter(|it: &f64| it.is_finite());
-    Ok((key, value.ok_or("the limit is not a number")?))
+    let limit = match value.trim().parse().ok().filter(|it: &f64| it.is_finite()) {
+        Some(number) => number,
+        None if key.ends_with("_byte_rate") => parse::size(BYTES, 0..=i64::MAX)(&value)
+            .map_err(|why| format!("the limit is not a number or a size: {why}"))?
+            as f64,
+        None => return Err("the limit is not a number".to_owned()),
+    };
+    Ok((key, limit))
 }
 
 pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {

@@ -2,6 +2,7 @@
 
 use crate::Client;
 use crate::error::{check, name_permission};
+use crate::properties::Properties;
 use crate::request::Request;
 use anyhow::{Context, Result};
 use std::collections::BTreeMap;
@@ -40,6 +41,14 @@ pub struct Config {
     pub value: Option<String>,
     /// `topic`, `group`, `broker` or `default`. For a broker's own configs, `broker` is divided into `broker`, `cluster` and `static`.
     pub source: &'static str,
+}
+
+/// Reads configs in the syntax of `java.util.Properties`, as Kafka's tools do.
+pub fn parse_properties(text: &str) -> Result<BTreeMap<String, String>> {
+    Ok(Properties::parse(text.as_bytes())?
+        .values
+        .into_iter()
+        .collect())
 }
 
 impl Client {
@@ -122,6 +131,24 @@ impl Client {
         resource: Resource<'_>,
         changes: &[(&str, Option<&str>)],
     ) -> Result<()> {
+        self.send_changes(resource, changes, false).await
+    }
+
+    /// Fails where [`Client::alter_configs`] would, and changes nothing.
+    pub async fn validate_configs(
+        &mut self,
+        resource: Resource<'_>,
+        changes: &[(&str, Option<&str>)],
+    ) -> Result<()> {
+        self.send_changes(resource, changes, true).await
+    }
+
+    async fn send_changes(
+        &mut self,
+        resource: Resource<'_>,
+        changes: &[(&str, Option<&str>)],
+        validate_only: bool,
+    ) -> Result<()> {
         let (resource_type, name) = resource.type_and_name();
         let configs = changes.iter().map(|&(name, value)| AlterableConfig {
             name,
@@ -136,7 +163,7 @@ impl Client {
         }];
         let request = IncrementalAlterConfigsRequest {
             resources: Array::from(&resources),
-            validate_only: false,
+            validate_only,
         };
         self.call_about(resource, &request, |response| {
             let mut results = response.responses.iter();

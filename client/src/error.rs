@@ -88,6 +88,16 @@ pub fn name_permission(api: ApiKey, error: anyhow::Error) -> anyhow::Error {
         (ApiKey::Produce | ApiKey::InitProducerId, _) => ("Write", "topic"),
         (ApiKey::Fetch | ApiKey::OffsetCommit | ApiKey::DescribeProducers, _)
         | (ApiKey::ConsumerGroupHeartbeat, "group") => ("Read", resource),
+        (ApiKey::OffsetDelete | ApiKey::DeleteShareGroupOffsets, "group") => ("Delete", resource),
+        (
+            ApiKey::ShareFetch
+            | ApiKey::ShareAcknowledge
+            | ApiKey::AlterShareGroupOffsets
+            | ApiKey::OffsetDelete
+            | ApiKey::DeleteShareGroupOffsets,
+            _,
+        )
+        | (ApiKey::ShareGroupHeartbeat, "group") => ("Read", resource),
         (ApiKey::CreateTopics, _) => ("Create", resource),
         (ApiKey::DeleteTopics | ApiKey::DeleteGroups | ApiKey::DeleteRecords, _) => {
             ("Delete", resource)
@@ -138,6 +148,9 @@ fn explanation(code: i16) -> Option<&'static str> {
         ErrorCode::GroupIdNotFound => "the group does not exist",
         ErrorCode::NonEmptyGroup | ErrorCode::UnknownMemberId => {
             "the group has active members; stop them first"
+        }
+        ErrorCode::GroupSubscribedToTopic => {
+            "members of the group subscribe to the topic; stop them first"
         }
         ErrorCode::MessageTooLarge => {
             "a record is larger than the topic's max.message.bytes, or than Millrace's limit of 16 MiB"

@@ -3,7 +3,7 @@
 //! | Layer | Modules | I/O |
 //! |---|---|---|
 //! | Protocol | `request`, `versions`, `handshake`, `sasl`, `error` | None, so any event loop can drive it |
-//! | Settings | `settings`, `properties`, `tls` | Reads files |
+//! | Settings | `settings`, `properties`, `overrides`, `tls` | Reads files |
 //! | Transport | `transport`, `connection` | One socket: on monoio, or the caller's own |
 //! | Cluster | `client`, and its requests in the other modules | One connection for each broker |
 
@@ -19,7 +19,10 @@ pub mod error;
 pub mod groups;
 pub mod handshake;
 pub mod metadata;
+mod offset_deletion;
 pub mod offsets;
+#[doc(hidden)]
+pub mod overrides;
 mod properties;
 mod quotas;
 pub mod request;

@@ -2,16 +2,28 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use process_support::parse::without_bom;
-use std::collections::HashMap;
+use std::cell::RefCell;
+use std::collections::{HashMap, HashSet};
 
 /// Only librdkafka has these keys, and its files have no escapes: a backslash is part of the value.
 const VERBATIM_KEYS: [&str; 2] = ["sasl.username", "sasl.password"];
 
 /// It has no `Debug`, because values can be secrets.
 #[derive(Default)]
-pub(crate) struct Properties(HashMap<String, String>);
+pub(crate) struct Properties {
+    pub(crate) values: HashMap<String, String>,
+    /// The keys whose values were looked up.
+    read: RefCell<HashSet<String>>,
+}
 
 impl Properties {
+    fn new(values: HashMap<String, String>) -> Self {
+        Properties {
+            values,
+            read: RefCell::default(),
+        }
+    }
+
     /// Accepts the syntax of `java.util.Properties`. The last value of a key counts.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self> {
         // Java reads such files as Latin-1.
@@ -46,18 +58,32 @@ impl Properties {
             }
             properties.insert(key.to_owned(), value.trim().to_owned());
         }
-        Ok(Properties(properties))
+        Ok(Properties::new(properties))
     }
 
     /// Whether a key differs from `expected` by at most its case and two characters.
     pub(crate) fn has_key_like(&self, expected: &str) -> bool {
-        let mut keys = self.0.keys();
+        let mut keys = self.values.keys();
         keys.any(|key| strsim::levenshtein(&key.to_lowercase(), expected) <= 2)
     }
 
     /// The value, even if it is empty.
     pub(crate) fn raw(&self, key: &str) -> Option<&str> {
-        self.0.get(key).map(String::as_str)
+        let value = self.values.get(key)?;
+        self.read.borrow_mut().insert(key.to_owned());
+        Some(value)
+    }
+
+    pub(crate) fn was_read(&self, key: &str) -> bool {
+        self.read.borrow().contains(key)
+    }
+
+    pub(crate) fn set(&mut self, key: &str, value: &str) {
+        self.values.insert(key.to_owned(), value.to_owned());
+    }
+
+    pub(crate) fn remove(&mut self, key: &str) -> Option<String> {
+        self.values.remove(key)
     }
 
     /// The value, unless it is empty.
@@ -114,7 +140,7 @@ pub(crate) fn jaas_options(entry: &str) -> Result<Properties> {
         rest = value.context("expected options of the form name=\"value\", then `;`")?;
         options.insert(name, jaas_word(&mut rest)?);
     }
-    Ok(Properties(options))
+    Ok(Properties::new(options))
 }
 
 /// Takes a word or a quoted string from the start of `rest`.

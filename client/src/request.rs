@@ -64,6 +64,7 @@ requests! {
     DeleteAcls 3: m::DeleteAclsRequest<'_> => m::DeleteAclsResponse<'a>;
     DeleteGroups 2: m::DeleteGroupsRequest<'_> => m::DeleteGroupsResponse<'a>;
     DeleteRecords 2: m::DeleteRecordsRequest<'_> => m::DeleteRecordsResponse<'a>;
+    DeleteShareGroupOffsets 0: m::DeleteShareGroupOffsetsRequest<'_> => m::DeleteShareGroupOffsetsResponse<'a>;
     DeleteTopics 5: m::DeleteTopicsRequest<'_> => m::DeleteTopicsResponse<'a>;
     DescribeAcls 3: m::DescribeAclsRequest<'_> => m::DescribeAclsResponse<'a>;
     DescribeClientQuotas 1: m::DescribeClientQuotasRequest<'_> => m::DescribeClientQuotasResponse<'a>;
@@ -87,12 +88,16 @@ requests! {
     ListTransactions 0: m::ListTransactionsRequest<'_> => m::ListTransactionsResponse<'a>;
     Metadata 10: m::MetadataRequest<'_> => m::MetadataResponse<'a>;
     OffsetCommit 9: m::OffsetCommitRequest<'_> => m::OffsetCommitResponse<'a>;
+    OffsetDelete 0: m::OffsetDeleteRequest<'_> => m::OffsetDeleteResponse<'a>;
     OffsetFetch 7: m::OffsetFetchRequest<'_> => m::OffsetFetchResponse<'a>;
     OffsetFetch 8: BatchedOffsetFetch<'_> => m::OffsetFetchResponse<'a>;
     Produce 9: m::ProduceRequest<'_> => m::ProduceResponse<'a>;
     SaslAuthenticate 2: m::SaslAuthenticateRequest<'_> => m::SaslAuthenticateResponse<'a>;
     SaslHandshake 1: m::SaslHandshakeRequest<'_> => m::SaslHandshakeResponse<'a>;
+    ShareAcknowledge 2: m::ShareAcknowledgeRequest<'_> => m::ShareAcknowledgeResponse<'a>;
+    ShareFetch 2: m::ShareFetchRequest<'_> => m::ShareFetchResponse<'a>;
     ShareGroupDescribe 1: m::ShareGroupDescribeRequest<'_> => m::ShareGroupDescribeResponse<'a>;
+    ShareGroupHeartbeat 1: m::ShareGroupHeartbeatRequest<'_> => m::ShareGroupHeartbeatResponse<'a>;
     StreamsGroupDescribe 1: m::StreamsGroupDescribeRequest<'_> => m::StreamsGroupDescribeResponse<'a>;
     WriteTxnMarkers 1: m::WriteTxnMarkersRequest<'_> => m::WriteTxnMarkersResponse<'a>;
 }

@@ -27,7 +27,7 @@ pub(crate) struct Password {
 impl Login {
     pub(crate) fn new(properties: &Properties) -> Result<Self> {
         let mechanism = properties.get("sasl.mechanism");
-        let mechanism = mechanism.or(properties.get("sasl.mechanisms"));
+        let mechanism = mechanism.or_else(|| properties.get("sasl.mechanisms"));
         Ok(
             match mechanism.unwrap_or_default().to_uppercase().as_str() {
                 "PLAIN" => Login::Plain(Password::new(properties)?),

@@ -2,7 +2,7 @@
 
 use crate::properties::Properties;
 use crate::sasl::Login;
-use crate::tls;
+use crate::{overrides, tls};
 use anyhow::{Context, Result, anyhow, ensure};
 use process_support::parse::{Addresses, items};
 use rustls::ClientConfig;
@@ -30,7 +30,20 @@ impl Settings {
     /// Makes the file's settings those of this process. Without a `client.id` in it, requests carry `program`.
     /// It has no effect after the first connection.
     pub fn install(file: Option<&Path>, program: &'static str) -> Result<Arc<Self>> {
-        let settings = file.map(Self::load).transpose()?.unwrap_or_default();
+        Self::install_with_overrides(file, &[], program)
+    }
+
+    /// As [`Settings::install`], with keys and values that replace those of the file. It fails if
+    /// one of them is unknown or has no effect.
+    pub fn install_with_overrides(
+        file: Option<&Path>,
+        overrides: &[(&str, &str)],
+        program: &'static str,
+    ) -> Result<Arc<Self>> {
+        let settings = match overrides.is_empty() {
+            true => file.map(Self::load).transpose()?.unwrap_or_default(),
+            false => Self::load_with_overrides(file, overrides)?,
+        };
         crate::client_id::set(settings.client_id.clone().map_or(program, |it| it.leak()));
         Ok(Arc::clone(OF_PROCESS.get_or_init(|| Arc::new(settings))))
     }
@@ -44,6 +57,21 @@ impl Settings {
     pub fn load(path: &Path) -> Result<Self> {
         let settings = Properties::parse(&read(path)?).and_then(|it| Self::from_properties(&it));
         settings.with_context(|| path.display().to_string())
+    }
+
+    fn load_with_overrides(file: Option<&Path>, overrides: &[(&str, &str)]) -> Result<Self> {
+        let mut properties = match file {
+            Some(path) => {
+                Properties::parse(&read(path)?).with_context(|| path.display().to_string())?
+            }
+            None => Properties::default(),
+        };
+        overrides::apply(&mut properties, overrides)?;
+        let origin =
+            || file.map_or_else(|| "-X".to_owned(), |it| format!("{} with -X", it.display()));
+        let settings = Self::from_properties(&properties).with_context(origin)?;
+        overrides::check_used(&properties, overrides)?;
+        Ok(settings)
     }
 
     fn from_properties(properties: &Properties) -> Result<Self> {

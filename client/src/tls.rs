@@ -13,19 +13,19 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// The keys for each kind of material. Those that end in `.location` name a file, and the others hold PEM text.
-const CA_KEYS: [&str; 4] = [
+pub(crate) const CA_KEYS: [&str; 4] = [
     "ssl.truststore.location",
     "ssl.truststore.certificates",
     "ssl.ca.location",
     "ssl.ca.pem",
 ];
-const CHAIN_KEYS: [&str; 4] = [
+pub(crate) const CHAIN_KEYS: [&str; 4] = [
     "ssl.certificate.location",
     "ssl.certificate.pem",
     "ssl.keystore.certificate.chain",
     "ssl.keystore.location",
 ];
-const PRIVATE_KEY_KEYS: [&str; 4] = [
+pub(crate) const PRIVATE_KEY_KEYS: [&str; 4] = [
     "ssl.key.location",
     "ssl.key.pem",
     "ssl.keystore.key",

@@ -24,7 +24,7 @@ enum Command {
     /// unreachable, or a partition is offline or under-replicated
     #[command(aliases = ["health", "info"])]
     Status,
-    /// Show or change the broker configs, without a restart
+    /// Show, change, export or import the broker configs, without a restart
     Config {
         /// Only this broker [default: the cluster-wide values]
         #[arg(long, value_name = "ID")]

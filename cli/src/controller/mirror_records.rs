@@ -1,14 +1,15 @@
 //! Reads the committed records of one partition, for `mirror reverse` and `mirror rollback`.
 
 use crate::topic::aborted::AbortedFilter;
+use crate::topic::batches::{Fetched, read_records};
 use anyhow::{Context, Result, ensure};
 use kafka_client::Client;
 use kafka_client::error::check;
 use kafka_client::offsets::{READ_COMMITTED, TopicPartition};
 use std::collections::VecDeque;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
+use wire::Array;
 use wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
-use wire::{Array, BatchError, BatchHeader, RecordIter, TimestampType, marker};
 
 const FETCH_BYTES_MAX: i32 = 1 << 20;
 const WAIT_MS: i32 = 500;
@@ -113,46 +114,24 @@ impl<'a> RecordReader<'a> {
 
 /// The committed records at these offsets, and the offset to fetch next.
 fn decode(data: &PartitionData<'_>, offsets: &Range<i64>) -> Result<(VecDeque<OwnedRecord>, i64)> {
-    let mut aborted = AbortedFilter::new(data);
     let mut records = VecDeque::new();
-    let mut next = offsets.start;
-    for batch in data.records.unwrap_or_default().batches() {
-        let batch = match batch {
-            // A broker may cut the last batch at the byte limit.
-            Err(BatchError::TooShort { .. }) => break,
-            batch => batch?,
-        };
-        batch.check_crc()?;
-        let header = &batch.header;
-        let payload = bench::codec::records(&batch)?;
-        let marker = header
-            .attributes
-            .is_control()
-            .then(|| marker::decode(&payload));
-        if !aborted.skips(header, marker.flatten().is_some_and(|it| !it.commit)) {
-            for record in RecordIter::new(&payload) {
-                records.push_back(to_owned(header, record?));
-            }
+    let unread = read_records(data.records, AbortedFilter::new(data), |fetched| {
+        if offsets.contains(&fetched.offset) {
+            records.push_back(to_owned(fetched));
         }
-        next = next.max(header.last_offset().saturating_add(1));
-    }
-    records.retain(|it| offsets.contains(&it.offset));
-    Ok((records, next))
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok((records, unread.max(offsets.start)))
 }
 
-fn to_owned(header: &BatchHeader, record: wire::Record<'_>) -> OwnedRecord {
-    let timestamp = match header.attributes.timestamp_type() {
-        TimestampType::LogAppendTime => header.max_timestamp,
-        TimestampType::CreateTime => header.base_timestamp.saturating_add(record.timestamp_delta),
-    };
+fn to_owned(fetched: Fetched<'_>) -> OwnedRecord {
+    let record = fetched.record;
     let headers = record
         .headers
         .map(|it| (it.key.to_owned(), it.value.map(<[u8]>::to_vec)));
     OwnedRecord {
-        offset: header
-            .base_offset
-            .saturating_add(record.offset_delta.into()),
-        timestamp,
+        offset: fetched.offset,
+        timestamp: fetched.timestamp,
         key: record.key.map(<[u8]>::to_vec),
         value: record.value.map(<[u8]>::to_vec),
         headers: headers.collect(),

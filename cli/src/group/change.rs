@@ -1,12 +1,12 @@
 //! `millrace group delete` and `reset-offsets`.
 
+use super::offsets::{GroupOffsets, clamp};
 use crate::output::{self, Format};
 use anyhow::{Context, Result, ensure};
 use clap::{Args, value_parser};
 use controlplane::operator::{Table, Target, TargetArgs, format_time};
 use kafka_client::Client;
 use kafka_client::offsets::Offsets;
-use kafka_client::share_groups::SHARE;
 use serde_json::json;
 
 #[derive(Args)]
@@ -21,6 +21,9 @@ pub(super) struct Reset {
     partition: Vec<i32>,
     #[command(flatten)]
     target: TargetArgs,
+    /// Reset to the offsets of this other group. Partitions in which it has none stay as they are
+    #[arg(long, group = "TargetArgs", value_name = "GROUP")]
+    to_group: Option<String>,
     /// Commit the new offsets
     #[arg(long)]
     pub(super) execute: bool,
@@ -39,18 +42,17 @@ pub(super) async fn delete(client: &mut Client, groups: &[String], format: Forma
 }
 
 pub(super) async fn reset(client: &mut Client, options: &Reset, format: Format) -> Result<()> {
-    let (group, target) = (&options.group, options.target.target());
-    let is_share = client.type_of_empty_group(group).await? == Some(SHARE);
-    let committed = match is_share {
-        true => Offsets::from_iter(
-            client
-                .share_offsets(group)
-                .await?
-                .into_iter()
-                .map(|(key, it)| (key, it.start)),
-        ),
-        false => client.committed(group).await?,
-    };
+    let group = &options.group;
+    if let Some(source) = &options.to_group {
+        let source =
+            GroupOffsets::select(client, source, &options.topic, &options.partition).await?;
+        let current = GroupOffsets::of_empty_group(client, group, source.is_share).await?;
+        let new = clamp(client, source.offsets).await?;
+        return current.replace(client, &new, options.execute, format).await;
+    }
+    let target = options.target.target();
+    let current = GroupOffsets::of_empty_group(client, group, false).await?;
+    let committed = &current.offsets;
     let topics: Vec<&str> = options.topic.iter().map(String::as_str).collect();
     let partitions = match topics.is_empty() {
         true => committed.keys().cloned().collect(),
@@ -68,24 +70,15 @@ pub(super) async fn reset(client: &mut Client, options: &Reset, format: Format) 
         }
         _ => Offsets::new(),
     };
-    let mut table = Table::new(&["topic", "partition", "committed", "new"]);
     let mut offsets = Offsets::new();
     for key in partitions {
         let log = ranges.get(&key).cloned();
         let log = log.with_context(|| format!("partition {}-{} has no leader", key.0, key.1))?;
         let old = committed.get(&key).copied();
         let new = target.offset(log, old, at_time.get(&key).copied());
-        table.row([json!(key.0), json!(key.1), json!(old), json!(new)]);
         offsets.insert(key, new);
     }
-    if options.execute && is_share {
-        client.reset_share_offsets(group, &offsets).await?;
-    } else if options.execute {
-        client.commit(group, None, &offsets).await?;
-    }
-    format.table(&table)?;
-    if !options.execute {
-        output::warn("dry run: add --execute to commit these offsets");
-    }
-    Ok(())
+    current
+        .replace(client, &offsets, options.execute, format)
+        .await
 }

@@ -2,6 +2,8 @@
 
 mod change;
 mod inspect;
+mod offsets;
+mod offsets_file;
 
 use crate::client_options::ClientOptions;
 use crate::configs::{self, ConfigOptions};
@@ -35,7 +37,14 @@ enum Command {
     },
     /// Reset the committed offsets, or the start offsets of a share group, if the group has no members. Without --execute, only show the new offsets
     ResetOffsets(change::Reset),
-    /// Show or change a group's configs
+    /// Print a group's offsets as `TOPIC PARTITION OFFSET` lines, for `group import`
+    Export(offsets::Export),
+    /// Set the offsets of a group that has no members from a file. Other partitions stay as they are. Without --execute, only show the new offsets
+    Import(offsets::Import),
+    /// Delete a group's offsets in topics that its members do not read. Without --execute, only show those offsets
+    #[command(alias = "offset-delete")]
+    DeleteOffsets(offsets::DeleteOffsets),
+    /// Show, change, export or import a group's configs
     Config {
         /// The group, which need not exist yet
         group: String,
@@ -47,7 +56,9 @@ enum Command {
 pub(crate) fn run(arguments: Arguments, sources: &Sources) -> anyhow::Result<()> {
     let Arguments { command, client } = arguments;
     let access = match &command {
-        Command::List | Command::Describe { .. } => Access::Read,
+        Command::List | Command::Describe { .. } | Command::Export(_) => Access::Read,
+        Command::Import(options) => Access::change_if(options.execute),
+        Command::DeleteOffsets(options) => Access::change_if(options.execute),
         Command::Delete { .. } => Access::Change,
         Command::ResetOffsets(options) => Access::change_if(options.execute),
         Command::Config { options, .. } => options.access(),
@@ -59,6 +70,9 @@ pub(crate) fn run(arguments: Arguments, sources: &Sources) -> anyhow::Result<()>
         Command::Config { group, options } => {
             configs::run(client, Resource::Group(group), options, format).await
         }
+        Command::Export(options) => offsets::export(client, options, format).await,
+        Command::Import(options) => offsets::import(client, options, format).await,
+        Command::DeleteOffsets(options) => offsets::delete(client, options, format).await,
         Command::ResetOffsets(options) => change::reset(client, options, format).await,
     })
 }

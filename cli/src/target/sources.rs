@@ -66,10 +66,15 @@ impl Sources {
         ) {
             return Ok(sources);
         }
+        let brokers =
+            crate::client_properties::bootstrap(matches, flag(matches, profile::BOOTSTRAP))?;
         sources.applied.push(Source {
             kind: Kind::Flags,
             rank: Rank::CommandLine,
-            values: Profile::from_lookup(|key| flag(matches, key)),
+            values: Profile::from_lookup(|key| match key {
+                profile::BOOTSTRAP => brokers.clone(),
+                _ => flag(matches, key),
+            }),
         });
         let variables = Source {
             kind: Kind::Variables,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use wire::BatchHeader;
 use wire::messages::fetch::PartitionData;
 
+#[derive(Default)]
 pub(crate) struct AbortedFilter {
     /// The first offset and the producer of each aborted transaction that the batches have not reached, the last one first.
     ahead: Vec<(i64, i64)>,

@@ -1,7 +1,7 @@
 //! `millrace topic create`, `alter` and `delete`. These requests are not idempotent, so they are never retried.
 
+use crate::configs::{parse_config, which_are_set};
 use crate::output::{self, Format};
-use crate::values::parse_pair;
 use anyhow::{Context, Result};
 use clap::{ArgGroup, Args, value_parser};
 use config_tables::advice::topic_warning;
@@ -25,8 +25,8 @@ pub(super) struct Create {
     /// The replication factor [default: the cluster's default.replication.factor]
     #[arg(short, long, alias = "replication-factor", value_name = "N", value_parser = value_parser!(i16).range(1..))]
     replicas: Option<i16>,
-    /// A topic config, such as retention.ms=3600000; repeatable
-    #[arg(short, long, alias = "topic-config", value_name = "KEY=VALUE", value_parser = parse_pair)]
+    /// A topic config, such as retention.ms=7d or segment.bytes=10MiB; repeatable
+    #[arg(short, long, alias = "topic-config", value_name = "KEY=VALUE", value_parser = parse_config)]
     config: Vec<(String, String)>,
     /// Succeed if a topic already exists, and leave it unchanged
     #[arg(long)]
@@ -41,8 +41,8 @@ pub(super) struct Alter {
     /// Increase the number of partitions to N. Keys then map to different partitions
     #[arg(short, long, group = "change", value_name = "N", value_parser = value_parser!(i32).range(1..))]
     partitions: Option<i32>,
-    /// Set a topic config; repeatable
-    #[arg(long, group = "change", value_name = "KEY=VALUE", value_parser = parse_pair)]
+    /// Set a topic config, such as retention.ms=7d; repeatable
+    #[arg(long, group = "change", value_name = "KEY=VALUE", value_parser = parse_config)]
     set: Vec<(String, String)>,
     /// Restore the default of a topic config; repeatable
     #[arg(long, alias = "delete", group = "change", value_name = "KEY")]
@@ -111,6 +111,7 @@ pub(super) async fn alter(client: &mut Client, options: &Alter, format: Format) 
     let set = set.map(|(key, value)| (key.as_str(), Some(value.as_str())));
     let unset = options.unset.iter().map(|key| (key.as_str(), None));
     let changes: Vec<_> = set.chain(unset).collect();
+    let were_set = which_are_set(client, Resource::Topic(name), &options.unset).await?;
     // Configs first: they can be changed back, and added partitions cannot be removed.
     if !changes.is_empty() {
         let altered = client.alter_configs(Resource::Topic(name), &changes).await;
@@ -124,8 +125,18 @@ pub(super) async fn alter(client: &mut Client, options: &Alter, format: Format) 
             false => format!("changed the configs of topic {name}, but cannot add partitions"),
         })?;
     }
+    for key in options
+        .unset
+        .iter()
+        .filter(|it| !were_set.contains(&it.as_str()))
+    {
+        output::note(&format!("`{key}` was not set on topic {name}"));
+    }
+    let is_altered =
+        !were_set.is_empty() || !options.set.is_empty() || options.partitions.is_some();
+    let status = if is_altered { "altered" } else { "unchanged" };
     let mut table = Table::new(&["topic", "status"]);
-    table.row([json!(name), json!("altered")]);
+    table.row([json!(name), json!(status)]);
     format.table(&table)
 }
 

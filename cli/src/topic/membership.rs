@@ -1,18 +1,21 @@
-//! A member of a consumer group that subscribes to one topic. It uses the consumer protocol (KIP-848), in which the coordinator assigns
-//! the partitions. It has no thread of its own: the caller sends the heartbeats between fetches.
+//! A member of a consumer group (KIP-848) or a share group (KIP-932). In both, the coordinator
+//! assigns the partitions. It has no thread of its own: the caller sends the heartbeats between
+//! fetches.
 
 use crate::output;
 use anyhow::{Context, Result};
 use kafka_client::clock::now;
 use kafka_client::error::{check, code_of};
-use kafka_client::offsets::Offsets;
-use kafka_client::{Client, Coordinator};
+use kafka_client::offsets::{Offsets, TopicPartition};
+use kafka_client::{Client, Coordinator, retry};
 use process_support::printable::Printable;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use wire::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatRequestTopicPartitions,
     ConsumerGroupHeartbeatResponse,
 };
+use wire::messages::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 use wire::{Array, ErrorCode, Uuid};
 
 const EPOCH_JOIN: i32 = 0;
@@ -21,21 +24,25 @@ const REBALANCE_TIMEOUT_MS: i32 = 300_000;
 /// Shorter than the coordinator's default, because a member learns of a new assignment only from a heartbeat.
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
+#[derive(Clone, Copy)]
+pub(super) enum Protocol {
+    Consumer,
+    Share,
+}
+
 pub(super) struct Membership<'a> {
     group: &'a str,
-    topic: &'a str,
+    protocol: Protocol,
     id: String,
     epoch: i32,
     assignment: Assignment,
+    /// The part of the assignment whose topic names are known.
+    partitions: BTreeSet<TopicPartition>,
     heartbeat_due: Instant,
 }
 
-#[derive(Default, PartialEq, Eq)]
-struct Assignment {
-    topic_id: Uuid,
-    /// Sorted, so that equal assignments compare equal.
-    partitions: Vec<i32>,
-}
+/// Partition indexes by topic id. They are sorted, so that equal assignments compare equal.
+type Assignment = BTreeMap<Uuid, Vec<i32>>;
 
 struct Heartbeat {
     epoch: i32,
@@ -46,19 +53,24 @@ struct Heartbeat {
 
 impl<'a> Membership<'a> {
     /// The first heartbeat joins the group.
-    pub(super) fn new(group: &'a str, topic: &'a str) -> Self {
+    pub(super) fn new(group: &'a str, protocol: Protocol) -> Self {
         Membership {
             group,
-            topic,
+            protocol,
             id: Uuid(rand::random()).to_string(),
             epoch: EPOCH_JOIN,
             assignment: Assignment::default(),
+            partitions: BTreeSet::new(),
             heartbeat_due: now(),
         }
     }
 
-    pub(super) fn partitions(&self) -> &[i32] {
-        &self.assignment.partitions
+    pub(super) fn id(&self) -> &str {
+        &self.id
+    }
+
+    pub(super) fn partitions(&self) -> &BTreeSet<TopicPartition> {
+        &self.partitions
     }
 
     pub(super) fn is_heartbeat_due(&self) -> bool {
@@ -66,16 +78,34 @@ impl<'a> Membership<'a> {
     }
 
     /// Acknowledges the current assignment and receives the next. The caller must have committed its partitions.
-    pub(super) async fn heartbeat(&mut self, client: &mut Client) -> Result<()> {
-        let response = match self.send(client, self.epoch).await {
+    pub(super) async fn heartbeat(&mut self, client: &mut Client, topics: &[&str]) -> Result<()> {
+        let response = match self.send(client, self.epoch, Some(topics)).await {
             Err(error) if self.rejoin_after(&error) => return Ok(()),
             response => response.with_context(|| format!("cannot join group {}", self.group))?,
         };
         self.epoch = response.epoch;
-        match response.assignment.filter(|new| *new != self.assignment) {
+        let changed = response.assignment.filter(|new| *new != self.assignment);
+        let assigned: usize = self.assignment.values().map(Vec::len).sum();
+        let needs_names = changed.is_some() || self.partitions.len() < assigned;
+        match changed {
             // The next heartbeat stays due: another member may be waiting for a revoked partition.
             Some(assignment) => self.assignment = assignment,
             None => self.heartbeat_due = now() + response.interval.min(HEARTBEAT_INTERVAL_MAX),
+        }
+        if needs_names {
+            self.resolve_names(client, topics).await?;
+        }
+        Ok(())
+    }
+
+    /// A broker's metadata may lack a new topic. The next heartbeat then tries again.
+    async fn resolve_names(&mut self, client: &mut Client, topics: &[&str]) -> Result<()> {
+        let metadata = retry(async || client.metadata(Some(topics)).await).await?;
+        self.partitions.clear();
+        for (name, id) in &metadata.topic_ids {
+            let indexes = self.assignment.get(id).into_iter().flatten();
+            self.partitions
+                .extend(indexes.map(|index| (name.clone(), *index)));
         }
         Ok(())
     }
@@ -95,7 +125,7 @@ impl<'a> Membership<'a> {
         if self.epoch == EPOCH_JOIN {
             return;
         }
-        match self.send(client, EPOCH_LEAVE).await {
+        match self.send(client, EPOCH_LEAVE, None).await {
             Err(error) if !is_fenced(&error) => {
                 output::report(&error.context(format!("cannot leave group {}", self.group)));
             }
@@ -115,29 +145,52 @@ impl<'a> Membership<'a> {
         ));
         self.epoch = EPOCH_JOIN;
         self.assignment = Assignment::default();
+        self.partitions.clear();
         self.heartbeat_due = now();
         true
     }
 
-    async fn send(&self, client: &mut Client, epoch: i32) -> Result<Heartbeat> {
-        let names = [self.topic];
-        let owned =
-            (!self.partitions().is_empty()).then(|| ConsumerGroupHeartbeatRequestTopicPartitions {
-                topic_id: self.assignment.topic_id,
-                partitions: Array::from(&self.assignment.partitions),
-            });
-        let owned: Vec<_> = owned.into_iter().collect();
-        let request = ConsumerGroupHeartbeatRequest {
-            group_id: self.group,
-            member_id: &self.id,
-            member_epoch: epoch,
-            rebalance_timeout_ms: REBALANCE_TIMEOUT_MS,
-            subscribed_topic_names: Some(Array::from(&names)),
-            topic_partitions: Some(Array::from(&owned)),
-            ..Default::default()
-        };
-        let response = client.call_coordinator(Coordinator::Group(self.group), &request, decode);
-        response.await
+    async fn send(
+        &self,
+        client: &mut Client,
+        epoch: i32,
+        topics: Option<&[&str]>,
+    ) -> Result<Heartbeat> {
+        let coordinator = Coordinator::Group(self.group);
+        let subscribed_topic_names = topics.map(Array::from);
+        match self.protocol {
+            Protocol::Consumer => {
+                let owned = self.assignment.iter().map(|(id, indexes)| {
+                    ConsumerGroupHeartbeatRequestTopicPartitions {
+                        topic_id: *id,
+                        partitions: Array::from(indexes),
+                    }
+                });
+                let owned = Vec::from_iter(owned);
+                let request = ConsumerGroupHeartbeatRequest {
+                    group_id: self.group,
+                    member_id: &self.id,
+                    member_epoch: epoch,
+                    rebalance_timeout_ms: REBALANCE_TIMEOUT_MS,
+                    subscribed_topic_names,
+                    topic_partitions: Some(Array::from(&owned)),
+                    ..Default::default()
+                };
+                client.call_coordinator(coordinator, &request, decode).await
+            }
+            Protocol::Share => {
+                let request = ShareGroupHeartbeatRequest {
+                    group_id: self.group,
+                    member_id: &self.id,
+                    member_epoch: epoch,
+                    rack_id: None,
+                    subscribed_topic_names,
+                };
+                client
+                    .call_coordinator(coordinator, &request, decode_share)
+                    .await
+            }
+        }
     }
 }
 
@@ -156,17 +209,35 @@ fn is_fenced(error: &anyhow::Error) -> bool {
 fn decode(response: ConsumerGroupHeartbeatResponse<'_>) -> Result<Heartbeat> {
     check(response.error_code, response.error_message)?;
     let assignment = response.assignment.map(|assignment| {
-        let topic = assignment.topic_partitions.iter().next();
-        let mut assignment = topic.map_or_else(Assignment::default, |topic| Assignment {
-            topic_id: topic.topic_id,
-            partitions: topic.partitions.iter().collect(),
-        });
-        assignment.partitions.sort_unstable();
-        assignment
+        let topics = assignment.topic_partitions.iter();
+        topics
+            .map(|it| (it.topic_id, sorted(it.partitions)))
+            .collect()
     });
     Ok(Heartbeat {
         epoch: response.member_epoch,
         interval: Duration::from_millis(response.heartbeat_interval_ms.unsigned_abs().into()),
         assignment,
     })
+}
+
+fn decode_share(response: ShareGroupHeartbeatResponse<'_>) -> Result<Heartbeat> {
+    check(response.error_code, response.error_message)?;
+    let assignment = response.assignment.map(|assignment| {
+        let topics = assignment.topic_partitions.iter();
+        topics
+            .map(|it| (it.topic_id, sorted(it.partitions)))
+            .collect()
+    });
+    Ok(Heartbeat {
+        epoch: response.member_epoch,
+        interval: Duration::from_millis(response.heartbeat_interval_ms.unsigned_abs().into()),
+        assignment,
+    })
+}
+
+fn sorted(indexes: Array<'_, i32>) -> Vec<i32> {
+    let mut indexes = Vec::from_iter(indexes.iter());
+    indexes.sort_unstable();
+    indexes
 }

@@ -2,19 +2,30 @@
 
 pub(crate) mod aborted;
 mod admin;
+pub(crate) mod batches;
+mod bounds;
 mod consume;
+mod consumer;
 mod inspect;
+mod interrupt;
 mod membership;
 mod partitioner;
 mod printer;
 mod produce;
 mod producer;
 mod progress;
+mod record_json;
+mod share_consumer;
+mod share_session;
+mod subscription;
+mod template;
 mod trim;
 
 use crate::client_options::ClientOptions;
+use crate::configs::{self, ConfigOptions};
 use crate::target::{Access, Sources};
 use clap::{Args, Subcommand};
+use kafka_client::configs::Resource;
 
 #[derive(Args)]
 pub(crate) struct Arguments {
@@ -36,6 +47,13 @@ enum Command {
     /// Change a topic's configs, or add partitions
     #[command(alias = "alter-config")]
     Alter(admin::Alter),
+    /// Show, change, export or import a topic's configs
+    Config {
+        /// The topic
+        topic: String,
+        #[command(flatten)]
+        options: ConfigOptions,
+    },
     /// Delete topics and all their records
     Delete {
         /// The topics to delete
@@ -47,7 +65,7 @@ enum Command {
     Trim(trim::Trim),
     /// Produce each line of stdin as a record, with acks=all and idempotence. Only the newline is removed, so a CR before it stays
     Produce(produce::Produce),
-    /// Print a topic's records, one on each line, and wait for more
+    /// Print the records of topics, one on each line, and wait for more
     Consume(consume::Consume),
 }
 
@@ -55,8 +73,9 @@ pub(crate) fn run(arguments: Arguments, sources: &Sources) -> anyhow::Result<()>
     let Arguments { command, client } = arguments;
     let access = match &command {
         Command::List | Command::Describe(_) => Access::Read,
-        Command::Consume(options) if options.group.is_none() => Access::Read,
-        Command::Consume(_) | Command::Produce(_) => Access::Stream,
+        Command::Config { options, .. } => options.access(),
+        Command::Consume(options) => options.access(),
+        Command::Produce(_) => Access::Stream,
         Command::Create(_) | Command::Alter(_) | Command::Delete { .. } | Command::Trim(_) => {
             Access::Change
         }
@@ -69,6 +88,9 @@ pub(crate) fn run(arguments: Arguments, sources: &Sources) -> anyhow::Result<()>
             Command::List => inspect::list(client, format).await,
             Command::Describe(options) => inspect::describe(client, options, format).await,
             Command::Alter(options) => admin::alter(client, options, format).await,
+            Command::Config { topic, options } => {
+                configs::run(client, Resource::Topic(topic), options, format).await
+            }
             Command::Delete { topics } => admin::delete(client, topics, format).await,
             Command::Trim(options) => trim::run(client, cluster, options, format).await,
             Command::Produce(options) => produce::run(client, options, format).await,

@@ -1,93 +1,161 @@
 //! Formats the records that `millrace topic consume` prints.
 
+use super::batches::Fetched;
+use super::parse_separator;
+use super::record_json::{self, Origin};
+use super::template::{Delimiter, Encoding, Template, Token};
 use crate::output::{self, Format};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use clap::Args;
 use process_support::printable::Printable;
-use serde_json::{Value, json};
+use std::fmt::Display;
 use std::io::IsTerminal;
-use wire::{BatchHeader, Record, TimestampType};
 
 const BUFFER_BYTES_MAX: usize = 64 << 10;
 
-pub(super) struct Printer<'a> {
-    topic: &'a str,
-    format: Format,
-    key_separator: Option<&'a str>,
-    /// A terminal gets control characters escaped. A pipe or a file gets the exact bytes.
-    terminal: bool,
-    buffer: Vec<u8>,
+#[derive(Args)]
+pub(super) struct PrintOptions {
+    /// Print each record in this format, such as '%k=%v\n'. The tokens are %t topic, %p partition, %o offset, %k key, %s or %v value,
+    /// %h headers, %T or %d timestamp, %K key length, %S or %V value length and %H header count. %k and %v take {hex} or {base64}
+    #[arg(short, long, conflicts_with_all = ["key_separator", "delimiter"], allow_hyphen_values = true, value_parser = Template::parse)]
+    format: Option<Template>,
+    /// Print the key and SEPARATOR before each value; `\t` is a tab
+    #[arg(short = 'K', long, value_name = "SEPARATOR", value_parser = parse_separator)]
+    key_separator: Option<String>,
+    /// Print this after each value, instead of a newline. The escapes are `\n`, `\r`, `\t`, `\0`, `\\` and `\xNN`
+    #[arg(short = 'D', long, allow_hyphen_values = true, value_parser = Delimiter::parse)]
+    delimiter: Option<Delimiter>,
+    /// Print NULL for a null key or value, so that a tombstone differs from an empty value
+    #[arg(short = 'Z', long)]
+    show_null: bool,
 }
 
-impl<'a> Printer<'a> {
-    pub(super) fn new(topic: &'a str, format: Format, key_separator: Option<&'a str>) -> Self {
-        Printer {
-            topic,
-            format,
-            key_separator,
-            terminal: std::io::stdout().is_terminal(),
-            buffer: Vec::new(),
+pub(super) struct Printer {
+    template: Template,
+    buffer: Buffer,
+    records_left: u64,
+}
+
+struct Buffer {
+    bytes: Vec<u8>,
+    /// A terminal gets control characters escaped. A pipe or a file gets the exact bytes.
+    terminal: bool,
+    show_null: bool,
+}
+
+impl PrintOptions {
+    fn template(&self, format: Format) -> Result<Template> {
+        if format == Format::Json {
+            ensure!(
+                self.format.is_none() && self.delimiter.is_none(),
+                "--json cannot be used with --format or --delimiter"
+            );
+            return Ok(Template::json());
         }
+        if let Some(template) = &self.format {
+            return Ok(template.clone());
+        }
+        let mut tokens = Vec::new();
+        if let Some(separator) = &self.key_separator {
+            tokens.extend([
+                Token::Key(Encoding::Raw),
+                Token::Literal(separator.clone().into()),
+            ]);
+        }
+        let delimiter = self.delimiter.clone().unwrap_or_else(Delimiter::newline);
+        tokens.extend([Token::Value(Encoding::Raw), Token::Literal(delimiter.0)]);
+        Ok(Template(tokens))
+    }
+}
+
+impl Printer {
+    pub(super) fn new(options: &PrintOptions, format: Format, count: Option<u64>) -> Result<Self> {
+        Ok(Printer {
+            template: options.template(format)?,
+            buffer: Buffer {
+                bytes: Vec::new(),
+                terminal: std::io::stdout().is_terminal(),
+                show_null: options.show_null,
+            },
+            records_left: count.unwrap_or(u64::MAX),
+        })
     }
 
-    pub(super) fn print(
-        &mut self,
-        (partition, offset): (i32, i64),
-        batch: &BatchHeader,
-        record: Record<'_>,
-    ) -> Result<()> {
-        if self.format == Format::Json {
-            let timestamp = match batch.attributes.timestamp_type() {
-                TimestampType::LogAppendTime => batch.max_timestamp,
-                TimestampType::CreateTime => {
-                    batch.base_timestamp.saturating_add(record.timestamp_delta)
-                }
-            };
-            let headers = record.headers;
-            let headers = headers.map(|it| json!({"key": it.key, "value": to_json(it.value)}));
-            let headers: Vec<Value> = headers.collect();
-            let object = json!({
-                "topic": self.topic,
-                "partition": partition,
-                "offset": offset,
-                "timestamp": timestamp,
-                "key": to_json(record.key),
-                "value": to_json(record.value),
-                "headers": headers,
-            });
-            self.push(object.to_string().as_bytes());
-        } else {
-            if let Some(separator) = self.key_separator {
-                self.push(record.key.unwrap_or_default());
-                self.buffer.extend_from_slice(separator.as_bytes());
-            }
-            self.push(record.value.unwrap_or_default());
+    /// How many more records `--count` permits.
+    pub(super) fn records_left(&self) -> u64 {
+        self.records_left
+    }
+
+    pub(super) fn print(&mut self, origin: Origin<'_>, fetched: &Fetched<'_>) -> Result<()> {
+        assert!(self.records_left > 0, "the count should be checked first");
+        self.records_left -= 1;
+        for token in &self.template.0 {
+            self.buffer.push_token(token, origin, fetched);
         }
-        self.buffer.push(b'\n');
-        if self.buffer.len() >= BUFFER_BYTES_MAX {
+        if self.buffer.bytes.len() >= BUFFER_BYTES_MAX {
             self.flush()?;
         }
         Ok(())
     }
 
     pub(super) fn flush(&mut self) -> Result<()> {
-        output::write(&std::mem::take(&mut self.buffer))
+        output::write(&std::mem::take(&mut self.buffer.bytes))
+    }
+}
+
+impl Buffer {
+    fn push_token(&mut self, token: &Token, origin: Origin<'_>, fetched: &Fetched<'_>) {
+        let record = &fetched.record;
+        let length = |bytes: Option<&[u8]>| bytes.map_or(-1, |it| it.len() as i64);
+        match token {
+            Token::Literal(bytes) => self.bytes.extend_from_slice(bytes),
+            Token::Topic => self.push(origin.topic.as_bytes()),
+            Token::Partition => self.push_text(origin.partition),
+            Token::Offset => self.push_text(fetched.offset),
+            Token::Timestamp => self.push_text(fetched.timestamp),
+            Token::Key(encoding) => self.push_nullable(record.key, *encoding),
+            Token::Value(encoding) => self.push_nullable(record.value, *encoding),
+            Token::KeyLength => self.push_text(length(record.key)),
+            Token::ValueLength => self.push_text(length(record.value)),
+            Token::HeaderCount => self.push_text(record.headers.clone().count()),
+            Token::Json => self.push_text(record_json::encode(origin, fetched)),
+            Token::Headers => {
+                for (position, header) in record.headers.clone().enumerate() {
+                    self.bytes.extend((position > 0).then_some(b','));
+                    self.push(header.key.as_bytes());
+                    self.bytes.push(b'=');
+                    // As in kcat, this does not depend on -Z.
+                    self.push(header.value.unwrap_or(b"NULL"));
+                }
+            }
+        }
+    }
+
+    fn push_nullable(&mut self, bytes: Option<&[u8]>, encoding: Encoding) {
+        match (bytes, encoding) {
+            (None, _) if self.show_null => self.push(b"NULL"),
+            (None, _) => {}
+            (Some(bytes), Encoding::Raw) => self.push(bytes),
+            (Some(bytes), Encoding::Base64) => self.push_text(BASE64_STANDARD.encode(bytes)),
+            (Some(bytes), Encoding::Hex) => {
+                let nibbles = bytes.iter().flat_map(|it| [it >> 4, it & 15]);
+                self.bytes
+                    .extend(nibbles.map(|it| b"0123456789abcdef"[usize::from(it)]));
+            }
+        }
+    }
+
+    fn push_text(&mut self, text: impl Display) {
+        self.push(text.to_string().as_bytes());
     }
 
     fn push(&mut self, bytes: &[u8]) {
         if self.terminal {
             let escaped = Printable(&String::from_utf8_lossy(bytes)).to_string();
-            self.buffer.extend_from_slice(escaped.as_bytes());
+            self.bytes.extend_from_slice(escaped.as_bytes());
         } else {
-            self.buffer.extend_from_slice(bytes);
+            self.bytes.extend_from_slice(bytes);
         }
     }
-}
-
-/// Null, a string, or `{"base64": ...}` for bytes that are not UTF-8.
-fn to_json(bytes: Option<&[u8]>) -> Value {
-    bytes.map_or(Value::Null, |bytes| match str::from_utf8(bytes) {
-        Ok(text) => json!(text),
-        Err(_) => json!({"base64": BASE64_STANDARD.encode(bytes)}),
-    })
 }

@@ -39,6 +39,16 @@ pub(super) struct Producer<'a> {
     acknowledged: u64,
 }
 
+pub(super) struct NewRecord<'a> {
+    /// `None` leaves the choice to the producer.
+    pub(super) partition: Option<i32>,
+    /// `None` is the current time.
+    pub(super) timestamp: Option<i64>,
+    pub(super) key: Option<&'a [u8]>,
+    pub(super) value: Option<&'a [u8]>,
+    pub(super) headers: &'a [(&'a str, Option<&'a [u8]>)],
+}
+
 /// For each partition, an encoded batch and the number of records in it.
 type Batches = BTreeMap<i32, (Vec<u8>, i32)>;
 
@@ -84,17 +94,22 @@ impl<'a> Producer<'a> {
         Ok(producer)
     }
 
+    pub(super) fn has_partition(&self, index: i32) -> bool {
+        (0..self.partitions).contains(&index)
+    }
+
     pub(super) fn acknowledged(&self) -> u64 {
         self.acknowledged
     }
 
     /// Adds a record to its partition's batch. Flushes first if a batch could grow beyond the topic's limit.
-    pub(super) async fn send(
-        &mut self,
-        key: Option<&[u8]>,
-        value: Option<&[u8]>,
-        headers: &[(&str, Option<&[u8]>)],
-    ) -> Result<()> {
+    pub(super) async fn send(&mut self, record: NewRecord<'_>) -> Result<()> {
+        let NewRecord {
+            key,
+            value,
+            headers,
+            ..
+        } = record;
         let mut bytes = RECORD_OVERHEAD_BYTES + key.map_or(0, <[u8]>::len);
         bytes += value.map_or(0, <[u8]>::len);
         for (name, value) in headers {
@@ -104,12 +119,12 @@ impl<'a> Producer<'a> {
             self.flush().await?;
         }
         let by_key = key.map(|key| partition_of(key, self.partitions));
-        let partition = self.fixed_partition.or(by_key);
+        let partition = self.fixed_partition.or(record.partition).or(by_key);
         let partition = partition.unwrap_or(self.sticky_partition);
-        let now_ms = wall_clock_ms();
+        let timestamp = record.timestamp.unwrap_or_else(wall_clock_ms);
         let entry = self.pending.entry(partition);
-        let (builder, count) = entry.or_insert_with(|| (BatchBuilder::new(now_ms), 0));
-        builder.record(now_ms, key, value, headers);
+        let (builder, count) = entry.or_insert_with(|| (BatchBuilder::new(timestamp), 0));
+        builder.record(timestamp, key, value, headers);
         *count += 1;
         self.pending_bytes += bytes;
         Ok(())

@@ -1,0 +1,166 @@
+//! Shows or changes the configs of brokers, of a topic or of a group.
+
+mod transfer;
+mod units;
+
+pub(crate) use self::units::parse_config;
+use crate::output::{self, Format};
+use crate::target::Access;
+use anyhow::{Context, Result, bail};
+use clap::Args;
+use config_tables::advice::{broker_warning, most_similar, topic_warning, why_not_dynamic};
+use controlplane::operator::Table;
+use kafka_client::configs::{Config, Resource};
+use kafka_client::error::code_of;
+use kafka_client::{Client, ErrorCode};
+use process_support::parse;
+use serde_json::json;
+use std::path::PathBuf;
+
+#[derive(Args)]
+pub(crate) struct ConfigOptions {
+    /// Set a config; repeatable. Times and sizes take units, such as 7d and 10MiB. All changes apply together or not at all
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_config)]
+    set: Vec<(String, String)>,
+    /// Restore the default of a config; repeatable
+    #[arg(long, value_name = "KEY")]
+    unset: Vec<String>,
+    /// Also show the configs that have their default value
+    #[arg(long, conflicts_with_all = ["set", "unset"])]
+    pub(crate) all: bool,
+    /// Print the configs that are set here, as a file for --import. Inherited and sensitive values are left out
+    #[arg(long, conflicts_with_all = ["set", "unset", "all", "import"])]
+    export: bool,
+    /// Set the configs in this file, and restore the defaults of all others; `-` is stdin. Without --execute, only show the changes
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["set", "unset", "all"], value_parser = parse::path())]
+    import: Option<PathBuf>,
+    /// Make the changes of --import
+    #[arg(long, requires = "import")]
+    execute: bool,
+}
+
+impl ConfigOptions {
+    pub(crate) fn access(&self) -> Access {
+        Access::change_if(!self.set.is_empty() || !self.unset.is_empty() || self.execute)
+    }
+}
+
+pub(crate) async fn run(
+    client: &mut Client,
+    resource: Resource<'_>,
+    options: &ConfigOptions,
+    format: Format,
+) -> Result<()> {
+    if options.export {
+        return transfer::export(client, resource, format).await;
+    }
+    if let Some(file) = &options.import {
+        return transfer::import(client, resource, file, options.execute, format).await;
+    }
+    let set = options.set.iter();
+    let set = set.map(|(key, value)| (key.as_str(), Some(value.as_str())));
+    let unset = options.unset.iter().map(|key| (key.as_str(), None));
+    let changes: Vec<_> = set.chain(unset).collect();
+    if changes.is_empty() {
+        let mut table = Table::new(&["config", "value", "source"]);
+        let configs = client.configs(resource).await;
+        for it in configs.context("cannot describe the configs")? {
+            if options.all || it.source != "default" {
+                table.row([json!(it.name), json!(it.value), json!(it.source)]);
+            }
+        }
+        return format.table(&table);
+    }
+    let were_set = which_are_set(client, resource, &options.unset).await?;
+    alter(client, resource, &changes, true).await?;
+    let mut table = Table::new(&["config", "status"]);
+    for (key, value) in changes {
+        let status = match value {
+            Some(_) => "set",
+            None if were_set.contains(&key) => "unset",
+            None => "was not set",
+        };
+        table.row([json!(key), json!(status)]);
+    }
+    format.table(&table)
+}
+
+/// The keys that an unset would change. Brokers accept the removal of any key, so this also
+/// rejects a key that no topic has.
+pub(crate) async fn which_are_set<'a>(
+    client: &mut Client,
+    resource: Resource<'_>,
+    keys: &'a [String],
+) -> Result<Vec<&'a str>> {
+    if keys.is_empty() {
+        return Ok(Vec::new());
+    }
+    let configs = client
+        .configs(resource)
+        .await
+        .context("cannot describe the configs")?;
+    let mut found = Vec::new();
+    for key in keys {
+        match configs.iter().find(|it| it.name == *key) {
+            Some(config) if is_set_on(resource, config) => found.push(key.as_str()),
+            None if matches!(resource, Resource::Topic(_)) => {
+                match most_similar(key, configs.iter().map(|it| it.name.as_str())) {
+                    Some(similar) => {
+                        bail!("`{key}` is not a topic config; did you mean `{similar}`?")
+                    }
+                    None => bail!("`{key}` is not a topic config"),
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok(found)
+}
+
+/// Whether the resource has the value itself, instead of inheriting it.
+fn is_set_on(resource: Resource<'_>, config: &Config) -> bool {
+    let own = match resource {
+        Resource::Topic(_) => "topic",
+        Resource::Group(_) => "group",
+        Resource::Broker(Some(_)) => "broker",
+        Resource::Broker(None) => "cluster",
+    };
+    config.source == own
+}
+
+/// Without `execute`, the broker only validates the changes.
+async fn alter(
+    client: &mut Client,
+    resource: Resource<'_>,
+    changes: &[(&str, Option<&str>)],
+    execute: bool,
+) -> Result<()> {
+    let altered = match execute {
+        true => client.alter_configs(resource, changes).await,
+        false => client.validate_configs(resource, changes).await,
+    };
+    if let Err(error) = altered {
+        let of_brokers = changes
+            .iter()
+            .filter(|_| matches!(resource, Resource::Broker(_)));
+        let reasons = of_brokers.filter_map(|(key, _)| why_not_dynamic(key));
+        let reasons: Vec<_> = reasons.collect();
+        let is_invalid = matches!(
+            code_of(&error),
+            Some(ErrorCode::InvalidConfig | ErrorCode::InvalidRequest)
+        );
+        if is_invalid && !reasons.is_empty() {
+            bail!("{}", reasons.join("; "));
+        }
+        return Err(error.context("cannot change the configs"));
+    }
+    let warnings = changes.iter().filter_map(|&(key, value)| match resource {
+        Resource::Broker(_) => broker_warning(key, value?),
+        Resource::Topic(_) => topic_warning(key, value?),
+        Resource::Group(_) => None,
+    });
+    for warning in warnings {
+        output::warn(format!("millrace: warning: {warning}"));
+    }
+    Ok(())
+}

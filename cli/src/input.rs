@@ -1,0 +1,33 @@
+//! Reads the files that commands import.
+
+use anyhow::{Context, Result, ensure};
+use process_support::parse::without_bom;
+use std::fs::File;
+use std::io::{Read, stdin};
+use std::path::Path;
+
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// `-` is stdin. Errors name the file.
+pub(crate) fn parse_file<T>(path: &Path, parse: impl FnOnce(&str) -> Result<T>) -> Result<T> {
+    let (text, name) = match path == Path::new("-") {
+        true => (read_text(stdin()), "stdin".to_owned()),
+        false => (
+            File::open(path).map_err(Into::into).and_then(read_text),
+            path.display().to_string(),
+        ),
+    };
+    text.and_then(|it| parse(&it))
+        .with_context(|| format!("cannot import {name}"))
+}
+
+fn read_text(reader: impl Read) -> Result<String> {
+    let mut bytes = Vec::new();
+    let length = reader.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    ensure!(
+        (length as u64) < FILE_BYTES_MAX,
+        "it is larger than {} MiB",
+        FILE_BYTES_MAX >> 20
+    );
+    String::from_utf8(without_bom(&bytes)).context("it is not UTF-8 text")
+}
