@@ -9,7 +9,9 @@ use anyhow::{Context, Result, bail};
 use std::collections::BTreeSet;
 
 const JAAS: &str = "sasl.jaas.config";
-/// Keys for the same setting. The client uses the first one that is set.
+/// It holds both a chain and a key, and is the last choice for each, so an override leaves it.
+const KEYSTORE: &str = "ssl.keystore.location";
+/// Keys for the same setting. An override replaces the others.
 const SYNONYMS: [&[&str]; 4] = [
     &CA_KEYS,
     &CHAIN_KEYS,
@@ -43,11 +45,12 @@ fn keys() -> BTreeSet<&'static str> {
 pub(crate) fn apply(properties: &mut Properties, overrides: &[(&str, &str)]) -> Result<()> {
     for &(key, value) in overrides {
         check_known(key)?;
-        for synonyms in SYNONYMS {
-            let position = synonyms.iter().position(|it| *it == key);
-            for preferred in &synonyms[..position.unwrap_or(0)] {
-                properties.remove(preferred);
-            }
+        let synonyms = SYNONYMS
+            .into_iter()
+            .filter(|it| it.contains(&key))
+            .flatten();
+        for synonym in synonyms.filter(|it| **it != KEYSTORE) {
+            properties.remove(synonym);
         }
         if matches!(key, "sasl.username" | "sasl.password") {
             unpack_jaas(properties)?;

@@ -103,11 +103,7 @@ fn truststore(properties: &Properties) -> Result<Arc<Truststore>> {
         // librdkafka's word for the system's CAs.
         (Some("probe"), _) => system(),
         (_, Some(_)) => rustls_native_certs::load_certs_from_paths(None, directory).certs,
-        _ => match find(
-            properties,
-            CA_KEYS,
-            properties.get("ssl.truststore.password"),
-        )? {
+        _ => match find(properties, CA_KEYS, "ssl.truststore.password")? {
             Some((_, store)) => store.trusted().map_err(anyhow::Error::msg)?,
             None => system(),
         },
@@ -117,12 +113,14 @@ fn truststore(properties: &Properties) -> Result<Arc<Truststore>> {
 }
 
 fn identity(properties: &Properties) -> Result<Option<CertifiedKey>> {
-    let password = properties.get("ssl.keystore.password");
-    let chain = find(properties, CHAIN_KEYS, password)?;
-    match (chain, find(properties, PRIVATE_KEY_KEYS, password)?) {
+    let password_key = "ssl.keystore.password";
+    let chain = find(properties, CHAIN_KEYS, password_key)?;
+    match (chain, find(properties, PRIVATE_KEY_KEYS, password_key)?) {
         (None, None) => Ok(None),
         (Some((_, chain)), Some((origin, key))) => {
-            let password = properties.get("ssl.key.password").or(password);
+            let password = properties
+                .get("ssl.key.password")
+                .or(properties.get(password_key));
             let identity = chain.chain().and_then(|it| key.identity(it, password));
             let identity = identity.map_err(anyhow::Error::msg)?;
             ensure!(
@@ -140,7 +138,7 @@ fn identity(properties: &Properties) -> Result<Option<CertifiedKey>> {
 fn find(
     properties: &Properties,
     keys: [&str; 4],
-    password: Option<&str>,
+    password_key: &str,
 ) -> Result<Option<(String, Store)>> {
     let found = keys
         .into_iter()
@@ -159,6 +157,7 @@ fn find(
         }
         false => (key.to_owned(), value.as_bytes().to_vec()),
     };
+    let password = properties.get(password_key);
     let store = Store::parse(origin.clone(), &bytes, password).map_err(anyhow::Error::msg)?;
     Ok(Some((origin, store)))
 }
