@@ -25,7 +25,7 @@ enum Command {
     /// also if a partition is under-replicated
     #[command(aliases = ["health", "info"])]
     Status(OptionalControllers),
-    /// Show or change the broker configs, without a restart
+    /// Show, change, export or import the broker configs, without a restart
     Config {
         /// Only this broker [default: the cluster-wide values]
         #[arg(long, value_name = "ID")]
