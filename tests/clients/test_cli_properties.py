@@ -51,7 +51,7 @@ def test_properties_override_the_file(shell, home):
     ("flags", "cause"),
     [
         ("list -X acks=hidden", "-X acks is not supported; the keys are"),
-        ("list -X sasl.pasword=hidden", "did you mean sasl.password?"),
+        ("list -X sasl_password=hidden", "did you mean sasl.password?"),
         ("list -X sasl.password=hidden", "has no effect: security.protocol is PLAINTEXT"),
         ("list -X ssl.ca.location=hidden", "has no effect: security.protocol is PLAINTEXT"),
         ("list --command-config login.properties -X sasl.oauthbearer.token.endpoint.url=hidden", "has no effect"),

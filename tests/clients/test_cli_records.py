@@ -101,7 +101,7 @@ def test_bad_flags_are_explained(samples):
         (["-f", "%v", "--json"], "cannot be used with"),
         (["-D", ""], "the delimiter is empty"),
         (["missing"], "topic missing does not exist"),
-        (["-r", "sampl"], "no topic matches `sampl`"),
+        (["-r", "sample"], "no topic matches `sample`"),
         (["-r", "("], "invalid pattern"),
         (["-o", 3, "--end-offset", 2], "is before --offset"),
         (["-o", "1:2"], "--end-offset"),
