@@ -253,6 +253,9 @@ impl<I: Io> Copier<I> {
             self.source.metrics().fetch_failures.inc();
             self.exchange.failure.set(Some(error));
         });
+        if let Ok((metadata, _)) = &found {
+            self.confirm_deletions(metadata, &ready).await;
+        }
         for Waiting {
             cursor,
             is_out_of_range,
@@ -285,6 +288,26 @@ impl<I: Io> Copier<I> {
                     self.defer(cursor, setback);
                 }
             }
+        }
+    }
+
+    /// All faults of a partition may have come from one broker with stale metadata. So before the
+    /// last one counts, several brokers are asked in a row, and any that has the topic clears them.
+    async fn confirm_deletions(&mut self, metadata: &Metadata, ready: &[Waiting<I>]) {
+        let cursors = ready.iter().map(|it| &*it.cursor);
+        let last_faults = cursors.filter(|it| it.faults.get() + 1 >= FAULTS_MAX);
+        let doubtful = Vec::from_iter(last_faults.filter(|it| !has_topic(metadata, it)));
+        let names = BTreeSet::from_iter(doubtful.iter().map(|it| it.topic.as_str()));
+        let names = Vec::from_iter(names);
+        for _ in (0..FAULTS_MAX).filter(|_| !names.is_empty()) {
+            let Ok(mut client) = self.source.new_client(&mut self.client_turn).await else {
+                return;
+            };
+            let Ok(other) = self.source.metadata(&mut client, Some(&names)).await else {
+                continue;
+            };
+            let present = doubtful.iter().filter(|it| has_topic(&other, it));
+            present.for_each(|it| it.faults.set(0));
         }
     }
 
@@ -380,6 +403,11 @@ impl<I: Io> Copier<I> {
             .clone()
             .spawn(async move { drop(shard.peers.call_controller(report).await) });
     }
+}
+
+fn has_topic<I: Io>(metadata: &Metadata, cursor: &Cursor<I>) -> bool {
+    let id = metadata.topic_ids.get(&cursor.topic);
+    id.is_some_and(|it| TopicId(it.0) == cursor.source_key.0)
 }
 
 /// The address of the partition's leader. The cursor gets that leader's epoch.

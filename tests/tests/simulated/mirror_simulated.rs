@@ -45,3 +45,11 @@ fn a_wrong_clock_does_not_hide_a_missed_tombstone() {
     let outcome = run_with(6040, LENGTH, 1, kinds.with(Kind::Compaction));
     assert!(outcome.coverage.counts()[&Effect::MirroredTopicRecopied] > 0);
 }
+
+/// One broker of the source is cut off from its controllers while a topic is created.
+#[test]
+fn a_stale_broker_does_not_make_a_new_topic_look_deleted() {
+    let kinds = Kinds::ALL.draw(16050).with(Kind::Backup).union(MIRROR);
+    let outcome = run_with(16050, LENGTH, 3, kinds);
+    assert!(outcome.coverage.counts()[&Effect::MirroredRecordCompared] > 0);
+}

@@ -20,12 +20,16 @@ use crate::tiering::sweep::find_dead_objects;
 
 /// Each sweep also looks for the orphans of failed uploads in this many partitions' directories.
 const LIVE_DIRECTORIES_PER_SWEEP: usize = 8;
+/// An upload of an abandoned round may reach the store this long after the backup was turned off.
+const LATE_UPLOAD_MS_MAX: u64 = 3_600_000;
 
 #[derive(Default)]
 pub(super) struct Sweep {
     due: Instant,
     /// Without a backup, and after one empty listing, there is nothing to look for.
     is_empty: bool,
+    /// An empty listing before this time proves nothing.
+    uploads_end: Instant,
     turn: usize,
     /// The partitions that were found to lack an object.
     pub(super) incomplete: BTreeSet<PartitionId>,
@@ -41,7 +45,10 @@ impl Sweep {
         sequence: u64,
     ) {
         let interval_ms = shard.with_image(backup_config).interval_ms;
-        self.is_empty &= interval_ms.is_none();
+        if interval_ms.is_some() {
+            self.is_empty = false;
+            self.uploads_end = shard.io.now().after_ms(LATE_UPLOAD_MS_MAX);
+        }
         if self.is_empty || shard.io.now() < self.due {
             return;
         }
@@ -65,7 +72,10 @@ impl Sweep {
         let names = shard.with_image(|image| BackupNames::new(&image.cluster_id));
         let restoring = shard.with_image(backup_config).restore_sequence;
         let listed = tier.store.list(names.directory()).await?;
-        self.is_empty = listed.is_empty();
+        if !listed.is_empty() {
+            self.uploads_end = shard.io.now().after_ms(LATE_UPLOAD_MS_MAX);
+        }
+        self.is_empty = shard.io.now() >= self.uploads_end;
         let present = BTreeSet::from_iter(listed.iter().filter_map(|it| BackupNames::parse(it)));
         let mut shared = BTreeSet::new();
         let mut bases = BTreeMap::new();

@@ -176,6 +176,11 @@ fn the_backup_shrinks_with_its_log_and_goes_when_it_is_turned_off() {
     rig.assert_nothing_lost();
     set_interval(&rig.cluster, 0);
     backup_objects::check_deleted(&rig.cluster);
+    // An upload arrives after the listings have become empty.
+    rig.cluster.pass(20_000);
+    let late = "simulated/backup/0000000000000001-0000000000000001.records";
+    objects(&rig).insert(late.to_owned(), Vec::new());
+    backup_objects::check_deleted(&rig.cluster);
 }
 
 #[test]
