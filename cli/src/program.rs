@@ -88,7 +88,7 @@ pub fn main() -> ExitCode {
         Err(error) => {
             output::warn(printable_lines(error.to_string().trim_end()));
             if error.kind() == ErrorKind::MissingRequiredArgument
-                && let Some(reason) = &sources.ignored_profile
+                && let Some(reason) = sources.hint()
             {
                 output::note(reason);
             }

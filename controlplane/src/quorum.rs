@@ -44,21 +44,21 @@ const ANSWER_LOOK: Duration = Duration::from_millis(10);
 const CHANGE_TIME_MAX: Duration = Duration::from_millis(1_000);
 
 /// Forms the groups that this node is to form; ends once that is done or not its business.
-pub(crate) async fn form(node: Arc<Node>) {
+pub(crate) async fn form(node: Arc<Node>, is_new_cluster: bool) {
     let first = node.config.peers.0.keys().next();
     if first != Some(&node.config.id) {
         return;
     }
     tokio::join!(
-        form_group(&node, &node.meta),
-        form_group(&node, &node.offsets)
+        form_group(&node, &node.meta, is_new_cluster),
+        form_group(&node, &node.offsets, is_new_cluster)
     );
 }
 
-async fn form_group<M: Machine>(node: &Node, group: &Group<M>) {
+async fn form_group<M: Machine>(node: &Node, group: &Group<M>, is_new_cluster: bool) {
     let mut told = None;
     while group.memory.is_blank() {
-        match ask_all(node, group.id).await {
+        match ask_all(node, group.id, is_new_cluster).await {
             Ok(members) => {
                 // An error means that somebody else was first, or that Raft has ended, which is reported elsewhere.
                 let _ = group.raft.initialize(members).await;
@@ -77,10 +77,14 @@ async fn form_group<M: Machine>(node: &Node, group: &Group<M>) {
 }
 
 /// The members that a new cluster would have, or why there must not be one now.
-async fn ask_all(node: &Node, group: u8) -> Result<BTreeMap<u64, BasicNode>, String> {
+async fn ask_all(
+    node: &Node,
+    group: u8,
+    is_new_cluster: bool,
+) -> Result<BTreeMap<u64, BasicNode>, String> {
     let peers = &node.config.peers.0;
     if peers.len() == 1 {
-        check_alone(node, group)?;
+        check_alone(node, group, is_new_cluster)?;
     }
     let mut members = BTreeMap::new();
     for (id, address) in peers {
@@ -113,7 +117,7 @@ async fn ask_all(node: &Node, group: u8) -> Result<BTreeMap<u64, BasicNode>, Str
 }
 
 /// Whether a node that is to form a cluster alone, and so has nobody to ask, has good reason to think that there is none.
-fn check_alone(node: &Node, group: u8) -> Result<(), String> {
+fn check_alone(node: &Node, group: u8, is_new_cluster: bool) -> Result<(), String> {
     if group != META_GROUP {
         // Decided once for both: where `meta` came from others, so will this.
         let metrics = node.meta.metrics();
@@ -130,7 +134,7 @@ fn check_alone(node: &Node, group: u8) -> Result<(), String> {
             "this controller is a member of cluster {cluster_id}; waiting to rejoin with an empty data directory"
         ));
     }
-    match node.now() < ALONE_TIME_MIN {
+    match !is_new_cluster && node.now() < ALONE_TIME_MIN {
         true => {
             Err("waiting briefly in case an existing cluster contacts this controller".to_owned())
         }

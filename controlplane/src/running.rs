@@ -89,7 +89,7 @@ impl RunningNode {
         ));
         tasks.spawn(raft_timers::run(node.clone()));
         tasks.spawn(supervise::learn_cluster_id(node.clone()));
-        tasks.spawn(quorum::form(node.clone()));
+        tasks.spawn(quorum::form(node.clone(), options.is_new_cluster));
         tasks.spawn(quorum::keep(node.clone()));
         tasks.spawn(quorum::follow::learn_addresses(node.clone()));
         tasks.spawn(quorum::follow::announce_address(node.clone()));

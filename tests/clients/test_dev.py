@@ -1,14 +1,15 @@
 """`millrace dev` in the foreground, its errors, and the scripts that wrap it."""
 
 import shlex
+import shutil
 import signal
 import socket
 import subprocess
 
 import pytest
 
-from cluster import Cluster, script, wait_until
-from millrace_command import SECONDS_MAX, error, output, program, run
+from cluster import Cluster, running_cluster, script, wait_until
+from millrace_command import SECONDS_MAX, error, output, program, result, run
 
 
 @pytest.fixture
@@ -88,6 +89,48 @@ def test_a_process_that_fails_to_start_shows_its_log(local, monkeypatch):
     said = error("dev", *flags(local))
     assert "controller 1 ended while starting" in said and "never" in said
     assert local.http("broker", 1, "/healthz") is None
+
+
+def test_every_subcommand_prints_json(local):
+    data = ["--data", local.data]
+    started = result("dev", "--detach", *flags(local))
+    assert started["bootstrap"] == local.bootstrap and started["security"] is None
+    assert result("topic", "list", "--profile", started["profile"]) == []
+    assert result("dev", "kill", "broker", 1, *data) == {"process": "broker 1", "state": "stopped", "pid": None}
+    assert result("dev", "start", "broker", 1, *data) == {"process": "broker 1", "state": "ready", "pid": local.pid()}
+    assert [it["state"] for it in result("dev", "status", *data)] == ["ready"] * 2
+    local.kill("broker")
+    assert result("dev", "start", "broker", 1, "--no-wait", *data)["state"] == "started"
+    assert result("dev", "stop", *data) == {"data": started["data"], "was_running": True, "deleted": False}
+    assert result("dev", "stop", *data)["was_running"] is False
+
+
+def test_only_a_new_cluster_forms_without_waiting_for_an_existing_one(local):
+    output("dev", "--detach", *flags(local))
+    log = local.data / "logs/controller-1.log"
+    assert "waiting briefly" not in log.read_text()
+    local.kill("broker")
+    local.kill("controller")
+    shutil.rmtree(local.data / "controller-1")
+    local.start("controller")
+    assert "waiting briefly" in log.read_text()
+
+
+@pytest.mark.parametrize("knows", [True, False], ids=["after it exited", "while it was down"])
+def test_a_cluster_restarts_without_a_removed_controller(knows):
+    with running_cluster("--shards", 1) as cluster:
+        data = ["--data", cluster.data]
+        profile = ["--profile", cluster.data / "profile.toml"]
+        if not knows:
+            cluster.kill("controller", 3)
+        output("quorum", "remove", 3, "--yes", *profile)
+        for _ in range(2):
+            wait_until(lambda: b"controller 3  ready" not in run("dev", "status", *data).stdout, "the controller to exit")
+            cluster.stop()
+            output("dev", "--detach", *data)
+            wait_until(lambda: b"removed" in run("dev", "status", *data).stdout, "the controller to show as removed")
+        assert [it["state"] for it in result("dev", "status", *data)] == ["ready", "ready", "removed", "ready"]
+        wait_until(lambda: run("status", *profile).returncode == 0, "a healthy cluster")
 
 
 def test_the_scripts_run_a_directory_that_has_only_the_servers(local, tmp_path, monkeypatch):

@@ -125,6 +125,7 @@ pub(super) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     process_support::scrapers::set_partition_metrics(args.monitoring.partition_metrics);
     let mut options = NodeOptions::default();
     options.metrics_series_max = args.metrics_series_max;
+    options.is_new_cluster = crate::dev::is_new_cluster(&args.data);
     let node = RunningNode::start_with(args.resolve()?, options).await?;
     tokio::select! {
         _ = terminate.recv() => {}

@@ -1,6 +1,7 @@
 //! The parameters of a local cluster, and the ports and paths that follow from them. They are stored in `cluster.env`, which a shell
 //! can source.
 
+use super::external::External;
 use anyhow::{Context, Result, bail, ensure};
 use std::fmt;
 use std::fs;
@@ -12,6 +13,8 @@ pub(super) const BROKERS_MAX: u16 = 100;
 pub(super) const CONTROLLERS_MAX: u16 = 5;
 const REPLICAS_MAX: u16 = 3;
 const PARAMETERS_FILE: &str = "cluster.env";
+/// The distance from a broker's port to its loopback listener, if it also has an external one.
+const INTERNAL_PORT_OFFSET: u16 = 500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Kind {
@@ -66,6 +69,10 @@ pub(super) struct Cluster {
     pub(super) secure: bool,
     /// Whether the brokers have an object store.
     pub(super) tiered: bool,
+    /// Whether the directory is deleted when the cluster stops.
+    pub(super) temporary: bool,
+    /// The listener of `--listen` and `--advertise`.
+    pub(super) external: Option<External>,
     /// The directory of the server programs.
     pub(super) bin: PathBuf,
 }
@@ -83,6 +90,8 @@ impl Cluster {
             factor: 1,
             secure: false,
             tiered: false,
+            temporary: false,
+            external: None,
             bin: PathBuf::new(),
         };
         if cluster.exists() {
@@ -109,6 +118,8 @@ impl Cluster {
 
     fn parse(&mut self, text: &str) -> Result<()> {
         let mut factor = None;
+        let mut listen = None;
+        let mut advertise = None;
         for assignment in shlex::split(text).context("a quote is not closed")? {
             let Some((key, value)) = assignment.split_once('=') else {
                 bail!("`{assignment}` is not KEY=VALUE");
@@ -127,18 +138,36 @@ impl Cluster {
                 "factor" => factor = Some(number(BROKERS_MAX)?),
                 "secure" => self.secure = value.parse().context("secure must be true or false")?,
                 "tiered" => self.tiered = value.parse().context("tiered must be true or false")?,
+                "temporary" => self.temporary = value == "true",
+                "listen" => {
+                    listen = Some(
+                        value
+                            .parse()
+                            .map_err(anyhow::Error::msg)
+                            .context("listen")?,
+                    )
+                }
+                "advertise" => {
+                    advertise = Some(
+                        value
+                            .parse()
+                            .map_err(anyhow::Error::msg)
+                            .context("advertise")?,
+                    )
+                }
                 "bin" => self.bin = value.into(),
                 _ => {}
             }
         }
         self.factor = factor.unwrap_or(self.wanted_factor());
+        self.external = External::plan(listen.as_ref(), advertise.as_ref(), self)?;
         Ok(())
     }
 
     pub(super) fn save(&self) -> Result<()> {
         let bin = self.bin.to_str();
         let bin = bin.context("the path of the programs is not valid UTF-8")?;
-        let text = format!(
+        let mut text = format!(
             "port={}\ncontrollers={}\nbrokers={}\nshards={}\nfactor={}\nsecure={}\ntiered={}\nbin={}\n",
             self.port,
             self.controllers,
@@ -149,6 +178,13 @@ impl Cluster {
             self.tiered,
             shlex::try_quote(bin)?,
         );
+        if self.temporary {
+            text += "temporary=true\n";
+        }
+        if let Some(external) = &self.external {
+            let advertise = external.advertised(Member::FIRST_BROKER);
+            text += &format!("listen='{}'\nadvertise='{advertise}'\n", external.ip);
+        }
         replace_file(&self.data.join(PARAMETERS_FILE), &text, 0o666)
     }
 
@@ -185,8 +221,24 @@ impl Cluster {
         }
     }
 
+    /// The port for replication and for the commands on this host, which is always on loopback.
+    pub(super) fn internal_port(&self, member: Member) -> u16 {
+        match member.kind == Kind::Broker && self.external.is_some() {
+            true => self.listen_port(member) + INTERNAL_PORT_OFFSET,
+            false => self.listen_port(member),
+        }
+    }
+
     pub(super) fn address(&self, member: Member) -> String {
-        format!("127.0.0.1:{}", self.listen_port(member))
+        format!("127.0.0.1:{}", self.internal_port(member))
+    }
+
+    /// The address of a broker for the user's clients.
+    pub(super) fn client_address(&self, broker: Member) -> String {
+        match &self.external {
+            Some(external) => external.advertised(broker),
+            None => self.address(broker),
+        }
     }
 
     /// The value of `--controllers`.
@@ -216,9 +268,19 @@ impl Cluster {
         self.data.join("objects")
     }
 
+    pub(super) fn profile_file(&self) -> PathBuf {
+        self.data.join("profile.toml")
+    }
+
     pub(super) fn secret_file(&self) -> PathBuf {
         self.data.join("secret")
     }
+}
+
+/// A path as a word of a shell command.
+pub(super) fn quoted(path: &Path) -> String {
+    let text = path.display().to_string();
+    shlex::try_quote(&text).map_or_else(|_| text.clone(), String::from)
 }
 
 /// Writes a file so that a reader sees either the old or the new content.

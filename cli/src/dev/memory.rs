@@ -11,9 +11,17 @@ const CONTROLLER_MIB_MIN: usize = 40;
 const BROKER_MIB_MIN: usize = 128;
 
 /// The environment variable with one process's share of the cgroup's limit, or of that same variable. `None` if there is no limit.
+/// Without the variable, the processes of a temporary cluster get the minimum.
 pub(super) fn variable(cluster: &Cluster, kind: Kind) -> Result<Option<(&'static str, String)>> {
     let parse = parse::size(parse::MIB, 1..=MemoryLimit::MIB_MAX);
     let setting = std::env::var(VARIABLE).ok().map(|text| parse(&text));
+    if cluster.temporary && setting.is_none() {
+        let share = match kind {
+            Kind::Controller => CONTROLLER_MIB_MIN,
+            Kind::Broker => BROKER_MIB_MIN * usize::from(cluster.shards.unwrap_or(1)),
+        };
+        return Ok(Some((VARIABLE, share.to_string())));
+    }
     let total = setting.transpose().and_then(MemoryLimit::resolve);
     let total = total.map_err(|error| anyhow!("{VARIABLE}: {error}"))?;
     if total.is_whole_host() {

@@ -1,4 +1,4 @@
-//! `millrace dev`: a cluster of real processes on loopback. `scripts/run`, `start`, `stop` and `kill` are wrappers around it.
+//! `millrace dev`: a cluster of real processes on this host. `scripts/run`, `start`, `stop` and `kill` are wrappers around it.
 //!
 //! ```text
 //! DIR/cluster.env    the cluster's parameters      DIR/broker-I, DIR/controller-I    each process's data
@@ -7,6 +7,9 @@
 //! DIR/objects/       the store of --tiered
 //! ```
 
+pub(crate) mod discovery;
+mod external;
+mod health;
 mod http;
 mod layout;
 mod memory;
@@ -15,13 +18,18 @@ mod security;
 mod startup;
 mod status;
 mod status_line;
+mod stop_request;
+mod temporary;
 
-use crate::output::{self, Format};
+use crate::output::Format;
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
 use kafka_client::clock::now;
 use layout::{Cluster, Kind, Member};
+use process::Age;
+pub(crate) use process::is_new_cluster;
 use rustix::process::Signal;
+use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::Duration;
@@ -39,19 +47,16 @@ pub(crate) struct Arguments {
     directory: Directory,
     #[command(flatten)]
     options: startup::Options,
+    /// Print JSON instead of text
+    #[arg(long, global = true)]
+    json: bool,
 }
 
 #[derive(Subcommand)]
 enum Command {
     /// Show the processes of the cluster. Exit with status 1 unless all are ready
-    Status {
-        #[command(flatten)]
-        directory: Directory,
-        /// Print JSON instead of text
-        #[arg(long)]
-        json: bool,
-    },
-    /// Stop the cluster cleanly: brokers first, then controllers. The data stays
+    Status(Directory),
+    /// Stop the cluster cleanly: brokers first, then controllers. The data stays, unless the cluster is temporary
     Stop(Directory),
     /// Start one stopped or killed process on its existing data, and wait until it is ready
     Start {
@@ -97,34 +102,49 @@ impl Target {
 }
 
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
+    let format = match arguments.json {
+        true => Format::Json,
+        false => Format::Text,
+    };
     match arguments.command {
-        None => startup::run(&arguments.directory.data, &arguments.options),
-        Some(Command::Status { directory, json }) => {
-            let format = if json { Format::Json } else { Format::Text };
-            status::run(&Cluster::load(&directory.data)?, format)
-        }
-        Some(Command::Stop(directory)) => stop(&Cluster::load(&directory.data)?),
-        Some(Command::Start { target, no_wait }) => start(&target, !no_wait),
-        Some(Command::Kill(target)) => kill(&target),
+        None => startup::run(&arguments.directory.data, &arguments.options, format),
+        Some(Command::Status(directory)) => status::run(&Cluster::load(&directory.data)?, format),
+        Some(Command::Stop(directory)) => stop(&Cluster::load(&directory.data)?, format),
+        Some(Command::Start { target, no_wait }) => start(&target, !no_wait, format),
+        Some(Command::Kill(target)) => kill(&target, format),
     }
 }
 
-fn stop(cluster: &Cluster) -> Result<()> {
-    if !process::any_running(cluster) {
-        return output::write(format!("nothing runs in {}\n", cluster.data.display()).as_bytes());
-    }
-    process::stop_all(cluster)?;
-    output::write(b"stopped\n")
+fn stop(cluster: &Cluster, format: Format) -> Result<()> {
+    let was_running = process::any_running(cluster);
+    shut_down(cluster)?;
+    let text = match was_running {
+        true => "stopped\n".to_owned(),
+        false => format!("nothing runs in {}\n", cluster.data.display()),
+    };
+    let json = json!({
+        "data": cluster.data.to_string_lossy(),
+        "was_running": was_running,
+        "deleted": cluster.temporary,
+    });
+    format.print(&text, &json)
 }
 
-fn start(target: &Target, wait: bool) -> Result<()> {
+fn shut_down(cluster: &Cluster) -> Result<()> {
+    match cluster.temporary {
+        true => temporary::destroy(cluster),
+        false => process::stop_all(cluster),
+    }
+}
+
+fn start(target: &Target, wait: bool, format: Format) -> Result<()> {
     let (cluster, member) = target.load()?;
     if let Some(pid) = process::running_pid(&cluster, member) {
         bail!("{member} already runs (pid {})", pid.as_raw_nonzero());
     }
-    let mut process = process::spawn(&cluster, member)?;
+    let mut process = process::spawn(&cluster, member, Age::Existing)?;
     if !wait {
-        return Ok(());
+        return format.print("", &outcome(&cluster, member, "started"));
     }
     let port = cluster.metrics_port(member);
     let deadline = now() + START_TIME_MAX;
@@ -141,14 +161,15 @@ fn start(target: &Target, wait: bool) -> Result<()> {
     while http::get(port, "/readyz").is_none() {
         process.check_alive(&cluster)?;
         if now() >= deadline {
-            return output::write(format!("{member} is alive but not ready yet\n").as_bytes());
+            let text = format!("{member} is alive but not ready yet\n");
+            return format.print(&text, &outcome(&cluster, member, "not ready"));
         }
         sleep(POLL_PAUSE);
     }
-    Ok(())
+    format.print("", &outcome(&cluster, member, "ready"))
 }
 
-fn kill(target: &Target) -> Result<()> {
+fn kill(target: &Target, format: Format) -> Result<()> {
     let (cluster, member) = target.load()?;
     process::running_pid(&cluster, member).with_context(|| format!("{member} does not run"))?;
     process::signal(&cluster, member, Signal::KILL)?;
@@ -156,5 +177,15 @@ fn kill(target: &Target) -> Result<()> {
         process::wait_for_exit(&cluster, member),
         "{member} has not exited after SIGKILL; it may be blocked on its disk"
     );
-    Ok(())
+    format.print("", &outcome(&cluster, member, "stopped"))
+}
+
+/// Its fields have the same meaning as those of `dev status`.
+fn outcome(cluster: &Cluster, member: Member, state: &str) -> Value {
+    let pid = process::running_pid(cluster, member);
+    json!({
+        "process": member.to_string(),
+        "state": state,
+        "pid": pid.map(|it| it.as_raw_nonzero().get()),
+    })
 }

@@ -1,7 +1,7 @@
 //! Starts, recognizes, signals and stops the processes of a local cluster.
 
 use super::layout::{Cluster, Kind, Member, replace_file};
-use super::security;
+use super::{external, security, temporary};
 use crate::output;
 use anyhow::{Context, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -11,6 +11,7 @@ use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit}
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
 use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
@@ -18,13 +19,30 @@ use std::time::Duration;
 const EXEC_TIME_MAX: Duration = Duration::from_secs(2);
 const EXEC_POLL_PAUSE: Duration = Duration::from_millis(1);
 const STOP_TIME_MAX: Duration = Duration::from_secs(30);
-const STOP_POLL_PAUSE: Duration = Duration::from_millis(50);
+const STOP_POLL_PAUSE: Duration = Duration::from_millis(10);
 const LOG_LINES_SHOWN: usize = 20;
 const LOG_BYTES_READ: u64 = 64 << 10;
+/// Names the data directory of a controller whose cluster this command has just created. Not a
+/// flag, which the programs of an earlier release would refuse.
+const NEW_DATA_VARIABLE: &str = "MILLRACE_DEV_NEW_DATA";
+const STARTED_MESSAGE: &str = "controller started";
+const REMOVED_MESSAGE: &str = "was removed from the quorum";
+
+/// Whether a cluster has run before.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Age {
+    New,
+    Existing,
+}
+
+/// For a controller: whether `millrace dev` has started it for a cluster that never ran before.
+pub(crate) fn is_new_cluster(data: &Path) -> bool {
+    std::env::var_os(NEW_DATA_VARIABLE).is_some_and(|it| it == data)
+}
 
 /// A process that this command started. It keeps running when the command exits.
 pub(super) struct Process {
-    member: Member,
+    pub(super) member: Member,
     child: Child,
 }
 
@@ -66,7 +84,7 @@ impl Process {
 }
 
 /// Starts a member in its own session, so that Ctrl-C reaches only this command, which stops the members in order.
-pub(super) fn spawn(cluster: &Cluster, member: Member) -> Result<Process> {
+pub(super) fn spawn(cluster: &Cluster, member: Member, age: Age) -> Result<Process> {
     for name in ["pids", "logs"] {
         let directory = cluster.data.join(name);
         fs::create_dir_all(&directory)
@@ -78,8 +96,10 @@ pub(super) fn spawn(cluster: &Cluster, member: Member) -> Result<Process> {
     let log = File::options().create(true).append(true).open(&path);
     let log = log.with_context(|| format!("cannot open {}", path.display()))?;
     let memory = super::memory::variable(cluster, member.kind)?;
+    let is_new_controller = age == Age::New && member.kind == Kind::Controller;
     let child = command(cluster, member)
         .envs(memory)
+        .envs(is_new_controller.then(|| (NEW_DATA_VARIABLE, cluster.data_of(member))))
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log)
@@ -103,10 +123,12 @@ fn command(cluster: &Cluster, member: Member) -> Command {
                 command.arg("--tiered-store").arg(cluster.object_store());
             }
             if cluster.secure {
-                security::configure_broker(cluster, &address, &mut command);
-            } else {
-                command.args(["--listen", &address, "--advertise", &address]);
+                security::configure_broker(cluster, &mut command);
             }
+            if cluster.temporary {
+                temporary::configure_broker(&mut command);
+            }
+            command.args(external::listener_flags(cluster, member));
             command.args(["--controllers", &cluster.controller_addresses()]);
             if let Some(shards) = cluster.shards {
                 command.args(["--shards", &shards.to_string()]);
@@ -208,20 +230,31 @@ pub(super) fn stop_all(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+/// Whether a controller's last run ended because `quorum remove` had removed it.
+pub(super) fn was_removed(cluster: &Cluster, member: Member) -> bool {
+    let is_last = |log: String| log.rfind(REMOVED_MESSAGE) > log.rfind(STARTED_MESSAGE);
+    member.kind == Kind::Controller
+        && running_pid(cluster, member).is_none()
+        && log_end(cluster, member).is_ok_and(is_last)
+}
+
+pub(super) fn log_end(cluster: &Cluster, member: Member) -> std::io::Result<String> {
+    let mut file = File::open(cluster.log_file(member))?;
+    let start = file.metadata()?.len().saturating_sub(LOG_BYTES_READ);
+    file.seek(SeekFrom::Start(start))?;
+    let mut bytes = Vec::new();
+    file.take(LOG_BYTES_READ).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
 /// Prints the end of a member's log on stderr.
 pub(super) fn show_log(cluster: &Cluster, member: Member) {
     let path = cluster.log_file(member);
     output::warn(format!("--- last lines of {}:", path.display()));
-    let mut bytes = Vec::new();
-    let read = File::open(&path).and_then(|mut file| {
-        let start = file.metadata()?.len().saturating_sub(LOG_BYTES_READ);
-        file.seek(SeekFrom::Start(start))?;
-        file.take(LOG_BYTES_READ).read_to_end(&mut bytes)
-    });
-    if let Err(error) = read {
-        return output::warn(format!("cannot read the log: {error}"));
-    }
-    let text = String::from_utf8_lossy(&bytes);
+    let text = match log_end(cluster, member) {
+        Ok(text) => text,
+        Err(error) => return output::warn(format!("cannot read the log: {error}")),
+    };
     let skipped = text.lines().count().saturating_sub(LOG_LINES_SHOWN);
     text.lines().skip(skipped).for_each(output::warn);
 }

@@ -1,13 +1,15 @@
 //! The files of `millrace dev --secure`, in `DIR/security`, which only its owner can enter: the certificates, the administrator's
 //! password, and the settings with which clients log in as the administrator.
 
-use super::layout::{Cluster, Kind, replace_file};
+use super::layout::{Cluster, Kind, quoted, replace_file};
+use crate::output;
 use anyhow::{Context, Result};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
 };
+use serde_json::{Value, json};
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
@@ -20,6 +22,9 @@ const LIBRDKAFKA_FILE: &str = "librdkafka.properties";
 const CA_FILE: &str = "ca.pem";
 /// The key and the certificate that all brokers share.
 const KEYSTORE_FILE: &str = "broker.pem";
+const LOOPBACK_NAMES: [&str; 2] = ["localhost", "127.0.0.1"];
+/// The certificate's other names, one on each line.
+const NAMES_FILE: &str = "broker.names";
 
 pub(super) fn path(cluster: &Cluster, name: &str) -> PathBuf {
     cluster.data.join("security").join(name)
@@ -35,10 +40,24 @@ pub(super) fn prepare(cluster: &Cluster) -> Result<()> {
     created.with_context(|| format!("cannot create {}", directory.display()))?;
     let write = |name: &str, text: &str| replace_file(&path(cluster, name), text, 0o600);
     let exists = |name: &str| fs::metadata(path(cluster, name)).is_ok_and(|file| file.len() > 0);
-    if !exists(CA_FILE) || !exists(KEYSTORE_FILE) {
-        let (ca, keystore) = certificates().context("cannot generate the certificates")?;
+    let stored = fs::read_to_string(path(cluster, NAMES_FILE)).unwrap_or_default();
+    let mut names = Vec::from_iter(stored.lines());
+    let advertised = cluster.external.as_ref().map(|it| it.host.as_str());
+    let new_name = advertised.filter(|it| !LOOPBACK_NAMES.contains(it) && !names.contains(it));
+    names.extend(new_name);
+    if let Some(name) = new_name.filter(|_| exists(CA_FILE)) {
+        output::note(&format!(
+            "warning: the certificate did not name {name}, so it has a new CA; clients need the new {}",
+            path(cluster, CA_FILE).display()
+        ));
+    }
+    if new_name.is_some() || !exists(CA_FILE) || !exists(KEYSTORE_FILE) {
+        let (ca, keystore) = certificates(&names).context("cannot generate the certificates")?;
         write(CA_FILE, &ca)?;
         write(KEYSTORE_FILE, &keystore)?;
+    }
+    if new_name.is_some() {
+        write(NAMES_FILE, &(names.join("\n") + "\n"))?;
     }
     if !exists(PASSWORD_FILE) {
         let password = BASE64_URL_SAFE_NO_PAD.encode(rand::random::<[u8; 24]>());
@@ -46,7 +65,7 @@ pub(super) fn prepare(cluster: &Cluster) -> Result<()> {
     }
     let password = crate::password::read(Some(&path(cluster, PASSWORD_FILE)))?;
     let brokers = cluster.members_of(Kind::Broker).into_iter();
-    let bootstrap: Vec<String> = brokers.map(|it| cluster.address(it)).collect();
+    let bootstrap: Vec<String> = brokers.map(|it| cluster.client_address(it)).collect();
     let common = format!(
         "bootstrap.servers={}\nsecurity.protocol=SASL_SSL\nsasl.mechanism=SCRAM-SHA-512\n",
         bootstrap.join(",")
@@ -65,16 +84,8 @@ pub(super) fn prepare(cluster: &Cluster) -> Result<()> {
     write(LIBRDKAFKA_FILE, &librdkafka)
 }
 
-/// Gives a broker one SASL_SSL listener, which also carries replication, and the authorizer.
-pub(super) fn configure_broker(cluster: &Cluster, address: &str, command: &mut Command) {
-    let listener = format!("SASL_SSL://{address}");
-    command.args([
-        "--listeners",
-        &listener,
-        "--advertised-listeners",
-        &listener,
-    ]);
-    command.args(["--inter-broker-listener-name", "SASL_SSL"]);
+/// Gives a broker the certificates and mechanisms for its SASL_SSL listeners, and the authorizer.
+pub(super) fn configure_broker(cluster: &Cluster, command: &mut Command) {
     command
         .arg("--ssl-keystore-location")
         .arg(path(cluster, KEYSTORE_FILE));
@@ -92,13 +103,15 @@ pub(super) fn configure_broker(cluster: &Cluster, address: &str, command: &mut C
 /// How clients connect. It names files, so that the password reaches no terminal and no CI log.
 pub(super) fn instructions(cluster: &Cluster) -> String {
     let [java, librdkafka, ca, password] = [JAVA_FILE, LIBRDKAFKA_FILE, CA_FILE, PASSWORD_FILE]
-        .map(|name| {
-            let path = path(cluster, name).display().to_string();
-            shlex::try_quote(&path).map_or_else(|_| path.clone(), String::from)
-        });
+        .map(|name| quoted(&path(cluster, name)));
+    // The advertised address in the properties files may not be reachable from this host.
+    let millrace = match cluster.external {
+        Some(_) => format!("--profile {}", quoted(&cluster.profile_file())),
+        None => format!("export MILLRACE_COMMAND_CONFIG={java}"),
+    };
     format!(
         "security: SASL_SSL with SCRAM-SHA-512, SCRAM-SHA-256 or PLAIN; only the user {ADMINISTRATOR} has access until you create ACLs\n  \
-         millrace:    export MILLRACE_COMMAND_CONFIG={java}\n  \
+         millrace:    {millrace}\n  \
          Java tools:  --command-config {java}\n  \
          librdkafka:  kcat -F {librdkafka}\n  \
          CA:          {ca}\n  \
@@ -106,8 +119,23 @@ pub(super) fn instructions(cluster: &Cluster) -> String {
     )
 }
 
-/// The CA's certificate and the brokers' keystore. The CA's key is discarded, so a client that trusts this CA trusts only loopback.
-fn certificates() -> Result<(String, String), rcgen::Error> {
+/// The same as [`instructions`], for programs.
+pub(super) fn json(cluster: &Cluster) -> Value {
+    let file = |name| path(cluster, name).to_string_lossy().into_owned();
+    json!({
+        "protocol": "SASL_SSL",
+        "mechanism": "SCRAM-SHA-512",
+        "user": ADMINISTRATOR,
+        "password_file": file(PASSWORD_FILE),
+        "ca_file": file(CA_FILE),
+        "java_properties": file(JAVA_FILE),
+        "librdkafka_properties": file(LIBRDKAFKA_FILE),
+    })
+}
+
+/// The CA's certificate and the brokers' keystore. The CA's key is discarded, so a client that
+/// trusts this CA trusts only loopback and `names`.
+fn certificates(names: &[&str]) -> Result<(String, String), rcgen::Error> {
     let ca_key = KeyPair::generate()?;
     let mut ca = CertificateParams::default();
     ca.distinguished_name
@@ -117,7 +145,11 @@ fn certificates() -> Result<(String, String), rcgen::Error> {
     let ca_pem = ca.self_signed(&ca_key)?.pem();
 
     let key = KeyPair::generate()?;
-    let mut broker = CertificateParams::new(["localhost", "127.0.0.1"].map(String::from))?;
+    let names = LOOPBACK_NAMES
+        .iter()
+        .chain(names)
+        .map(|it| (*it).to_owned());
+    let mut broker = CertificateParams::new(Vec::from_iter(names))?;
     broker
         .distinguished_name
         .push(DnType::CommonName, "localhost");

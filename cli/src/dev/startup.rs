@@ -1,42 +1,50 @@
-//! Starts a whole local cluster, waits until it accepts and returns a record, and stops it on Ctrl-C.
+//! Starts a whole local cluster, prints how to reach it, and stops it on Ctrl-C.
 
-use super::layout::{BROKERS_MAX, Cluster, Kind, Member, PORT_MAX, replace_file};
-use super::process::{self, Process};
+use super::external::{Advertise, External, Listen};
+use super::health::{PortInUse, Startup};
+use super::layout::{BROKERS_MAX, Cluster, Kind, Member, PORT_MAX, quoted, replace_file};
+use super::process::{self, Age};
+use super::stop_request::StopRequest;
+use super::temporary::{self, Workspace};
 use super::{http, security, status_line};
-use crate::output;
-use crate::profile::Profile;
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use crate::output::{self, Format};
+use crate::profile::{self, Profile};
+use anyhow::{Context, Result, bail, ensure};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, value_parser};
-use kafka_client::clock::now;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use process_support::printable::printable_lines;
+use serde_json::json;
 use std::fs::{self, File, TryLockError};
-use std::io::Write;
+use std::io::ErrorKind;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::sleep;
-use std::time::Duration;
+use std::str::FromStr;
 
-const HEALTHY_TIME_MAX: Duration = Duration::from_secs(60);
-const HELPER_TIME_MAX: Duration = Duration::from_secs(15);
-const HELPER_POLL_PAUSE: Duration = Duration::from_millis(10);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How many random ports a temporary cluster tries.
+const PORT_ATTEMPTS_MAX: usize = 20;
 
-/// The data directory remembers these, so a restart needs none of them.
+/// The data directory remembers the cluster's size and features, so a restart needs none of them.
 #[derive(Args)]
 pub(super) struct Options {
     /// Return once the cluster is healthy and leave it running. Without this, Ctrl-C stops the cluster
     #[arg(long)]
     detach: bool,
+    /// Run a small throw-away cluster: one controller, one shard, a free port and a temporary directory. It is deleted when this command or its parent ends, or with --detach by `dev stop`
+    #[arg(long, conflicts_with = "data")]
+    temporary: bool,
+    /// The address on which the brokers accept clients, such as 0.0.0.0 in a container. Everything else stays on loopback. A restart needs it again [default: 127.0.0.1]
+    #[arg(long, env = "MILLRACE_DEV_LISTEN", value_name = "HOST", value_parser = unless_empty::<Listen>)]
+    listen: Option<Setting<Listen>>,
+    /// The address at which clients reach the first broker, such as a container's published port. Further brokers have the next ports. A restart needs it again [default: --listen, or 127.0.0.1 for all interfaces, and --port]
+    #[arg(long, env = "MILLRACE_DEV_ADVERTISE", value_name = "HOST[:PORT]", value_parser = unless_empty::<Advertise>)]
+    advertise: Option<Setting<Advertise>>,
     /// Use SASL_SSL and ACLs, with a generated CA and a super user `admin`, and print the client settings. Only for a new --data directory
     #[arg(long)]
     secure: bool,
     /// Give the brokers an object store for tiered topics: the directory `objects` in --data
     #[arg(long)]
     tiered: bool,
-    /// The first broker's port. Broker metrics start at P+1000, controller metrics at P+2000 and controllers at P+3000 [default: 9092]
+    /// The first broker's port. Broker metrics start at P+1000, controller metrics at P+2000 and controllers at P+3000. With --listen or --advertise, replication starts at P+500 [default: 9092]
     #[arg(long, value_name = "P", value_parser = value_parser!(u16).range(1..=i64::from(PORT_MAX)))]
     port: Option<u16>,
     /// The number of brokers. New topics get one replica per broker, up to three [default: 1]
@@ -53,16 +61,97 @@ pub(super) struct Options {
     bin_dir: Option<PathBuf>,
 }
 
-pub(super) fn run(data: &Path, options: &Options) -> Result<()> {
-    fs::create_dir_all(data).with_context(|| format!("cannot create {}", data.display()))?;
-    let mut cluster = Cluster::load_or_default(data)?;
+/// `None` for an empty value, which is how a compose file passes an unset variable.
+type Setting<T> = Option<T>;
+
+fn unless_empty<T: FromStr<Err = String>>(text: &str) -> Result<Setting<T>, String> {
+    let text = Some(text.trim()).filter(|it| !it.is_empty());
+    text.map(str::parse).transpose()
+}
+
+pub(super) fn run(data: &Path, options: &Options, format: Format) -> Result<()> {
+    let stop = StopRequest::watch(options.temporary && !options.detach)?;
+    if !options.temporary {
+        fs::create_dir_all(data).with_context(|| format!("cannot create {}", data.display()))?;
+        return run_cluster(Cluster::load_or_default(data)?, options, &stop, format);
+    }
+    let mut attempts = 0;
+    loop {
+        let workspace = Workspace::create()?;
+        let mut cluster = workspace.cluster()?;
+        cluster.port = temporary::random_port();
+        attempts += 1;
+        let may_retry = options.port.is_none() && attempts < PORT_ATTEMPTS_MAX;
+        match run_cluster(cluster, options, &stop, format) {
+            Err(error) if may_retry && error.is::<PortInUse>() => {}
+            Ok(()) if options.detach => {
+                workspace.keep();
+                return Ok(());
+            }
+            result => return result,
+        }
+    }
+}
+
+fn run_cluster(
+    mut cluster: Cluster,
+    options: &Options,
+    stop: &StopRequest,
+    format: Format,
+) -> Result<()> {
     let lock = lock(&cluster)?;
+    let has_data = |member| cluster.data_of(member).exists();
+    let age = match cluster.exists() || cluster.members().into_iter().any(has_data) {
+        true => Age::Existing,
+        false => Age::New,
+    };
     options.apply(&mut cluster)?;
+    prepare(&cluster)?;
+
+    let mut startup = Startup {
+        cluster: &mut cluster,
+        processes: Vec::new(),
+        stop,
+    };
+    let started = startup.start(age);
+    let mut processes = startup.processes;
+    if !stop.is_made() {
+        // Again, in case a controller has turned out to be removed.
+        if let Err(error) = started.and_then(|()| write_profile(&cluster)) {
+            if let Err(error) = super::shut_down(&cluster) {
+                output::report(&error);
+            }
+            let data = cluster.data.display();
+            return Err(error.context(format!("the cluster in {data} did not become healthy")));
+        }
+        drop(lock);
+        warn(&cluster);
+        let printed = announce(&cluster, format);
+        if options.detach {
+            return printed;
+        }
+        status_line::show(&cluster, &mut processes, stop, format);
+    }
+    let text = match stop.is_made() {
+        true => "stopped\n",
+        false => "stopped from elsewhere\n",
+    };
+    if stop.is_made() || cluster.temporary {
+        super::shut_down(&cluster)?;
+    }
+    match format {
+        Format::Text => output::write(text.as_bytes()),
+        Format::Json => Ok(()),
+    }
+}
+
+/// Writes the cluster's files.
+fn prepare(cluster: &Cluster) -> Result<()> {
     // Before saving, so that the same directory can be used with another port or size.
-    check_ports(&cluster)?;
-    super::memory::variable(&cluster, Kind::Broker)?;
+    check_ports(cluster)?;
+    super::memory::variable(cluster, Kind::Broker)?;
     if cluster.secure {
-        security::prepare(&cluster)?;
+        security::prepare(cluster)?;
     }
     if cluster.tiered {
         let store = cluster.object_store();
@@ -70,41 +159,49 @@ pub(super) fn run(data: &Path, options: &Options) -> Result<()> {
             .with_context(|| format!("cannot create {}", store.display()))?;
     }
     cluster.save()?;
-    write_profile(&cluster)?;
+    write_profile(cluster)
+}
 
-    let interrupted = watch_signals()?;
-    let mut startup = Startup {
-        cluster: &mut cluster,
-        processes: Vec::new(),
-        interrupted: &interrupted,
-    };
-    let started = startup.start();
-    let mut processes = startup.processes;
-    if !interrupted.load(Ordering::Relaxed) {
-        if let Err(error) = started {
-            if let Err(error) = process::stop_all(&cluster) {
-                output::report(&error);
-            }
-            let data = cluster.data.display();
-            return Err(error.context(format!("the cluster in {data} did not become healthy")));
-        }
-        drop(lock);
-        let bootstrap = cluster.address(Member::FIRST_BROKER);
-        let mut text = format!("bootstrap: {bootstrap}\n");
-        if cluster.secure {
-            text += &security::instructions(&cluster);
-        }
-        let printed = output::write(text.as_bytes());
-        if options.detach {
-            return printed;
-        }
-        status_line::show(&cluster, &mut processes, &interrupted);
+fn warn(cluster: &Cluster) {
+    if let Some(external) = &cluster.external
+        && !external.ip.is_loopback()
+        && !cluster.secure
+    {
+        output::note(&format!(
+            "warning: listening on {} without authentication: whoever can connect controls the cluster; --secure requires a login",
+            external.socket(cluster, Member::FIRST_BROKER)
+        ));
     }
-    if !interrupted.load(Ordering::Relaxed) {
-        return output::write(b"stopped from elsewhere\n");
+    if let Ok(Some(name)) = profile::current() {
+        output::note(&format!(
+            "commands still use the current profile {name}; for this cluster, add --profile {}",
+            quoted(&cluster.profile_file())
+        ));
     }
-    process::stop_all(&cluster)?;
-    output::write(b"stopped\n")
+}
+
+/// JSON takes one line, so that a program can read it while this command keeps running.
+fn announce(cluster: &Cluster, format: Format) -> Result<()> {
+    let bootstrap = cluster.client_address(Member::FIRST_BROKER);
+    if format == Format::Json {
+        let json = json!({
+            "bootstrap": bootstrap,
+            "port": cluster.port,
+            "controllers": cluster.controller_addresses(),
+            "data": cluster.data.to_string_lossy(),
+            "profile": cluster.profile_file().to_string_lossy(),
+            "security": cluster.secure.then(|| security::json(cluster)),
+        });
+        return output::write(printable_lines(&format!("{json}\n")).as_bytes());
+    }
+    let mut text = format!("bootstrap: {bootstrap}\n");
+    if cluster.temporary {
+        text += &format!("data: {}\n", quoted(&cluster.data));
+    }
+    if cluster.secure {
+        text += &security::instructions(cluster);
+    }
+    output::write(text.as_bytes())
 }
 
 impl Options {
@@ -139,6 +236,9 @@ impl Options {
         cluster.controllers = self.controllers.unwrap_or(cluster.controllers);
         cluster.brokers = self.brokers.unwrap_or(cluster.brokers);
         cluster.shards = self.shards.or(cluster.shards);
+        let listen = self.listen.as_ref().and_then(Option::as_ref);
+        let advertise = self.advertise.as_ref().and_then(Option::as_ref);
+        cluster.external = External::plan(listen, advertise, cluster)?;
         cluster.bin = match &self.bin_dir {
             Some(directory) => std::path::absolute(directory)?,
             None => {
@@ -164,7 +264,13 @@ fn write_profile(cluster: &Cluster) -> Result<()> {
     let brokers = cluster.members_of(Kind::Broker).into_iter();
     let brokers: Vec<_> = brokers.map(|it| cluster.address(it)).collect();
     profile.set("bootstrap", brokers.join(","));
-    profile.set("controllers", cluster.controller_addresses());
+    let mut controllers = cluster.members_of(Kind::Controller);
+    controllers.retain(|it| !process::was_removed(cluster, *it));
+    let controllers: Vec<_> = controllers
+        .into_iter()
+        .map(|it| cluster.address(it))
+        .collect();
+    profile.set("controllers", controllers.join(","));
     let relative = |path: PathBuf| {
         Ok::<_, anyhow::Error>(path.strip_prefix(&cluster.data)?.display().to_string())
     };
@@ -175,11 +281,7 @@ fn write_profile(cluster: &Cluster) -> Result<()> {
             relative(security::path(cluster, security::JAVA_FILE))?,
         );
     }
-    replace_file(
-        &cluster.data.join("profile.toml"),
-        &profile.to_toml(),
-        0o666,
-    )
+    replace_file(&cluster.profile_file(), &profile.to_toml(), 0o666)
 }
 
 /// The lock is held during startup, so that a second command on the same directory fails at any stage of the first.
@@ -201,150 +303,25 @@ fn lock(cluster: &Cluster) -> Result<File> {
 /// Another program on one of the ports could pass the health checks in place of ours.
 fn check_ports(cluster: &Cluster) -> Result<()> {
     for member in cluster.members() {
-        for port in [cluster.listen_port(member), cluster.metrics_port(member)] {
+        for port in [cluster.internal_port(member), cluster.metrics_port(member)] {
             ensure!(
                 http::connect(port).is_none(),
-                "127.0.0.1:{port} is in use by another program; choose another --port"
+                PortInUse(format!("127.0.0.1:{port}"))
             );
         }
-    }
-    Ok(())
-}
-
-/// Returns a flag that SIGINT, SIGTERM and SIGHUP set. Under `nohup`, SIGHUP stays ignored.
-fn watch_signals() -> Result<Arc<AtomicBool>> {
-    let status = fs::read_to_string("/proc/self/status").context("cannot read /proc")?;
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    let hangup = (ignored.unwrap_or(0) & (1 << (SIGHUP - 1)) == 0).then_some(SIGHUP);
-    let flag = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGTERM].into_iter().chain(hangup) {
-        signal_hook::flag::register(signal, Arc::clone(&flag)).context("cannot handle signals")?;
-    }
-    Ok(flag)
-}
-
-struct Startup<'a> {
-    cluster: &'a mut Cluster,
-    processes: Vec<Process>,
-    interrupted: &'a AtomicBool,
-}
-
-impl Startup<'_> {
-    fn start(&mut self) -> Result<()> {
-        for member in self.cluster.members() {
-            self.processes.push(process::spawn(self.cluster, member)?);
-        }
-        // Only for a new or resized cluster, so that an operator's later changes stay.
-        if self.cluster.factor != self.cluster.wanted_factor() {
-            self.retry(set_replication_defaults)?;
-            self.cluster.factor = self.cluster.wanted_factor();
-            self.cluster.save()?;
-        }
-        // At every start, so that the printed settings work even if the user was changed or deleted.
-        if self.cluster.secure {
-            self.retry(create_administrator)?;
-        }
-        self.retry(check_health)
-    }
-
-    /// Repeats a step until it succeeds, a process exits, a signal arrives or the time is up.
-    fn retry(&mut self, step: fn(&Cluster) -> Result<(), Failure>) -> Result<()> {
-        let deadline = now() + HEALTHY_TIME_MAX;
-        loop {
-            ensure!(!self.interrupted.load(Ordering::Relaxed), "interrupted");
-            for process in &mut self.processes {
-                process.check_alive(self.cluster)?;
-            }
-            match step(self.cluster) {
-                Ok(()) => return Ok(()),
-                Err((member, error)) if now() >= deadline => {
-                    process::show_log(self.cluster, member);
-                    return Err(error.context(member));
+        if let Some(external) = &cluster.external
+            && member.kind == Kind::Broker
+        {
+            let address = external.socket(cluster, member);
+            match TcpListener::bind(address) {
+                Err(error) if error.kind() == ErrorKind::AddrInUse => {
+                    bail!(PortInUse(address.to_string()))
                 }
-                Err(_) => sleep(RETRY_PAUSE),
-            }
+                bound => bound.with_context(|| {
+                    format!("cannot listen on {address}; --listen must be an address of this host")
+                })?,
+            };
         }
     }
-}
-
-/// The member whose log may explain an error, and the error.
-type Failure = (Member, anyhow::Error);
-
-fn set_replication_defaults(cluster: &Cluster) -> Result<(), Failure> {
-    let factor = cluster.wanted_factor();
-    let mut command = Command::new(cluster.program(Kind::Controller));
-    command.args(["configs", "set"]);
-    command.arg(format!("default.replication.factor={factor}"));
-    command.arg(format!("min.insync.replicas={}", factor.div_ceil(2)));
-    ask_controllers(cluster, command)
-}
-
-fn create_administrator(cluster: &Cluster) -> Result<(), Failure> {
-    let mut command = Command::new(cluster.program(Kind::Controller));
-    command.args(["user", "create", security::ADMINISTRATOR, "--password-file"]);
-    command.arg(security::path(cluster, security::PASSWORD_FILE));
-    ask_controllers(cluster, command)
-}
-
-fn ask_controllers(cluster: &Cluster, mut command: Command) -> Result<(), Failure> {
-    let kind = Kind::Controller;
-    command.args(["--controllers", &cluster.controller_addresses()]);
-    command.arg("--secret-file").arg(cluster.secret_file());
-    run_helper(command, b"").map_err(|error| (Member { kind, id: 1 }, error))
-}
-
-fn check_health(cluster: &Cluster) -> Result<(), Failure> {
-    for member in cluster.members() {
-        if http::get(cluster.metrics_port(member), "/readyz").is_none() {
-            return Err((member, anyhow!("not ready within {HEALTHY_TIME_MAX:?}")));
-        }
-    }
-    let broker = Member::FIRST_BROKER;
-    if cluster.secure {
-        return smoke_test_as_administrator(cluster).map_err(|error| (broker, error));
-    }
-    let mut command = Command::new(cluster.program(Kind::Broker));
-    command.args(["smoke", "--bootstrap", &cluster.address(broker)]);
-    run_helper(command, b"").map_err(|error| (broker, error))
-}
-
-/// The `millrace-broker smoke` of a release in --bin-dir cannot log in, so this program does the same steps, with the settings that it prints.
-fn smoke_test_as_administrator(cluster: &Cluster) -> Result<()> {
-    let name = format!("millrace-smoke-{:016x}", rand::random::<u64>());
-    let topic = |arguments: &[&str], input: &[u8]| {
-        let mut command = Command::new(std::env::current_exe()?);
-        command.arg("topic").args(arguments).arg(&name);
-        command.args(["--bootstrap", &cluster.address(Member::FIRST_BROKER)]);
-        command.arg("--command-config");
-        command.arg(security::path(cluster, security::JAVA_FILE));
-        run_helper(command, input)
-    };
-    topic(&["create", "--partitions", "1"], b"")?;
-    let exchanged = topic(&["produce"], b"smoke\n");
-    let exchanged = exchanged.and_then(|()| topic(&["consume", "--count", "1"], b""));
-    exchanged.and(topic(&["delete"], b""))
-}
-
-/// Runs a subcommand of the cluster's own programs, which may belong to another release than this one.
-fn run_helper(mut command: Command, input: &[u8]) -> Result<()> {
-    let (reader, mut writer) = std::io::pipe()?;
-    writer.write_all(input)?;
-    drop(writer);
-    command.stdin(reader).stdout(Stdio::null());
-    let child = command.stderr(Stdio::piped()).spawn();
-    let mut child = child.with_context(|| format!("cannot run {command:?}"))?;
-    let deadline = now() + HELPER_TIME_MAX;
-    while child.try_wait()?.is_none() {
-        if now() >= deadline {
-            child.kill()?;
-            child.wait()?;
-            bail!("{command:?} did not finish within {HELPER_TIME_MAX:?}");
-        }
-        sleep(HELPER_POLL_PAUSE);
-    }
-    let output = child.wait_with_output()?;
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{}", stderr.trim_end());
     Ok(())
 }

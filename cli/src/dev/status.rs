@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use controlplane::operator::Table;
 use serde_json::json;
 
-/// Fails unless every process is ready.
+/// Fails unless every process is ready, apart from controllers that have left the quorum.
 pub(super) fn run(cluster: &Cluster, format: Format) -> Result<()> {
     let mut table = Table::new(&["process", "state", "pid", "address", "metrics", "log"]);
     let mut unready = Vec::new();
@@ -17,11 +17,12 @@ pub(super) fn run(cluster: &Cluster, format: Format) -> Result<()> {
             cluster.metrics_port(member),
         );
         let state = match pid {
+            None if process::was_removed(cluster, member) => "removed",
             None => "stopped",
             Some(_) if http::get(port, "/readyz").is_some() => "ready",
             Some(_) => "not ready",
         };
-        if state != "ready" {
+        if !matches!(state, "ready" | "removed") {
             unready.push(format!("{member} is {state}"));
         }
         table.row([

@@ -3,10 +3,10 @@
 use super::http;
 use super::layout::{Cluster, Kind};
 use super::process::{self, Process};
-use crate::output;
+use super::stop_request::StopRequest;
+use crate::output::{self, Format};
 use kafka_client::clock::now;
 use std::io::IsTerminal;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -16,16 +16,23 @@ const TRAFFIC_METRICS: [&str; 2] = [
     "kafka_server_brokertopicmetrics_bytesout_total{",
 ];
 
-/// Returns when a signal arrives or no process is left. A terminal gets one line that is rewritten every second, a file a new line
+/// Returns when a stop is requested or no process is left. A terminal gets one line that is rewritten every second, a file a new line
 /// every ten seconds. Write errors are ignored: losing the terminal must not leave the cluster without its supervisor.
-pub(super) fn show(cluster: &Cluster, processes: &mut Vec<Process>, interrupted: &AtomicBool) {
-    let terminal = std::io::stdout().is_terminal();
+/// JSON has no status line. Nor has a temporary cluster's pipe, which a test may never read again.
+pub(super) fn show(
+    cluster: &Cluster,
+    processes: &mut Vec<Process>,
+    stop: &StopRequest,
+    format: Format,
+) {
+    let terminal = format == Format::Text && std::io::stdout().is_terminal();
+    let has_line = terminal || (format == Format::Text && !cluster.temporary);
     let (seconds, start, end) = match terminal {
         true => (1, "\r\x1b[K", ""),
         false => (10, "", "\n"),
     };
-    let mut previous = Traffic::sample(cluster);
-    while !interrupted.load(Ordering::Relaxed) && process::any_running(cluster) {
+    let mut previous = has_line.then(|| Traffic::sample(cluster));
+    while !stop.is_made() && process::any_running(cluster) {
         sleep(POLL_PAUSE);
         processes.retain_mut(|process| {
             let exited = process.has_exited();
@@ -35,11 +42,13 @@ pub(super) fn show(cluster: &Cluster, processes: &mut Vec<Process>, interrupted:
             }
             !exited
         });
-        if now() - previous.time >= Duration::from_secs(seconds) {
+        if let Some(previous) = &mut previous
+            && now() - previous.time >= Duration::from_secs(seconds)
+        {
             let current = Traffic::sample(cluster);
-            let line = line(cluster, current.megabytes_per_second(&previous));
+            let line = line(cluster, current.megabytes_per_second(previous));
             let _ = output::write(format!("{start}{line}{end}").as_bytes());
-            previous = current;
+            *previous = current;
         }
     }
     if terminal {

@@ -10,11 +10,14 @@ use std::ffi::OsString;
 const PREFIX: &str = "MILLRACE_";
 
 /// Variables that are no server flag: those of the log, of the client commands, and of the scripts that start servers.
-const OTHER_NAMES: [&str; 12] = [
+const OTHER_NAMES: [&str; 15] = [
     "BIN",
     "BOOTSTRAP",
     "CLIENT_PROFILE",
     "COMMAND_CONFIG",
+    "DEV_ADVERTISE",
+    "DEV_LISTEN",
+    "DEV_NEW_DATA",
     "KEEP",
     "KILLS",
     "LOG",

@@ -4,6 +4,7 @@
 //! profile name more than one cluster, and it names the cluster on stderr before a change.
 
 mod endpoints;
+mod local;
 mod login;
 mod servers;
 mod sources;
@@ -127,7 +128,11 @@ pub(crate) async fn connect_brokers(
         login::check(sources, &brokers.addresses, &brokers.settings)?;
     }
 
-    let mut client = brokers.connect().await?;
+    let mut client = brokers.connect().await.inspect_err(|_| {
+        if let Some(reason) = &sources.ignored_local {
+            output::note(reason);
+        }
+    })?;
     let metadata = client.metadata(Some(&[])).await?;
     let cluster = Identity {
         id: metadata.cluster_id.clone(),

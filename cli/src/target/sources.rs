@@ -1,5 +1,6 @@
-//! The places that can name a cluster: flags, variables and a profile. Nothing here connects.
+//! The places that can name a cluster: flags, variables, a profile and a running `millrace dev`.
 
+use super::local::{self, Local};
 use crate::profile::{self, KEYS, Profile};
 use anyhow::Result;
 use clap::ArgMatches;
@@ -54,6 +55,8 @@ pub(crate) struct Sources {
     pub(super) overridden: Option<Source>,
     /// Why the current profile does not apply, if there is one.
     pub(crate) ignored_profile: Option<String>,
+    /// Why no cluster of `millrace dev` applies, although one runs and nothing names another.
+    pub(super) ignored_local: Option<String>,
 }
 
 impl Sources {
@@ -107,6 +110,13 @@ impl Sources {
         command.mut_subcommands(|it| self.apply(it))
     }
 
+    /// Explains why a required flag has no value, if the user may have expected one.
+    pub(crate) fn hint(&self) -> Option<&String> {
+        self.ignored_profile
+            .as_ref()
+            .or(self.ignored_local.as_ref())
+    }
+
     /// The source whose value of `key` is in effect.
     pub(super) fn of(&self, key: &str) -> Option<&Source> {
         self.applied.iter().find(|it| it.values.get(key).is_some())
@@ -135,6 +145,12 @@ impl Sources {
             });
         } else if let Some(name) = profile::current()? {
             self.add_profile(name, Rank::CurrentProfile)?;
+        } else {
+            match local::choose() {
+                Local::Profile(path) => self.add_profile(path, Rank::CurrentProfile)?,
+                Local::Ignored(reason) => self.ignored_local = Some(reason),
+                Local::Absent => {}
+            }
         }
         Ok(())
     }
