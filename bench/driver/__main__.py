@@ -15,6 +15,7 @@ from driver.suites.security import Security
 from driver.suites.share import Share
 from driver.suites.sweep import Sweep
 from driver.suites.table import Table
+from driver.suites.temporary import Temporary
 from driver.suites.tiering import Tiering
 from driver.suites.transactions import Transactions
 
@@ -32,6 +33,7 @@ SUITES: list[type[Suite]] = [
     Incidents,
     Published,
     Sweep,
+    Temporary,
 ]
 
 
