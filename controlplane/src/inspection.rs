@@ -4,7 +4,8 @@ use crate::admission::{Budget, LargeOwner, largest_owners};
 use crate::handlers::Backend;
 use crate::node::Node;
 use crate::offsets::OffsetsState;
-use control_api::inspection::{Inspected, Inspection, LogLevel, StateOwner};
+use control_api::image::MetadataImage;
+use control_api::inspection::{Inspected, Inspection, LogLevel, StateOwner, StoreState};
 use control_api::message::ControlError;
 use process_support::log_levels::{self, Changes};
 use std::sync::Arc;
@@ -34,8 +35,23 @@ pub(crate) async fn answer(
             let levels = levels.map(|(logger, level)| LogLevel::new(logger, Some(level)));
             Ok(Inspected::LogLevels(levels.collect()))
         }
+        Inspection::Store => {
+            let image = node.meta(|state| state.image().clone());
+            let describe = move || Inspected::Store(describe_store(&image));
+            node.run_blocking(describe).await
+        }
         _ => Err(ControlError::UnsupportedVersion),
     }
+}
+
+fn describe_store(image: &MetadataImage) -> StoreState {
+    let mut store = StoreState::default();
+    store.snapshot = image.store_claims.current.sequence;
+    for remote in image.replica_states.values().filter_map(|it| it.remote) {
+        store.tiered_partitions += 1;
+        store.tiered_bytes += remote.manifest.all.bytes;
+    }
+    store
 }
 
 /// The caller notices a failure by the levels in the response.

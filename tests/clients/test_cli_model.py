@@ -18,7 +18,11 @@ def profile_of(cluster):
 
 def verdicts(cluster):
     """Of `status`, and of `cluster status` with and without the controllers."""
-    commands = [["status", *profile_of(cluster)], ["cluster", "status", *profile_of(cluster)], ["cluster", "status", "-b", cluster.bootstrap]]
+    commands = [
+        ["status", *profile_of(cluster)],
+        ["cluster", "status", *profile_of(cluster)],
+        ["cluster", "status", "-b", cluster.bootstrap],
+    ]
     return [json.loads(run(*words, "--json").stdout)["verdict"] for words in commands]
 
 

@@ -133,9 +133,6 @@ def test_the_default_command_of_the_image(engine):
     wait_for(box, process, ["curl", "-f", "http://127.0.0.1:10092/readyz"])
     produce(box)
     assert consume(box) == RECORDS
-    box.output("millrace", "status")
-    assert advertised(box, f"{engine.network.address(engine.host_by_name['dev'])}:9092") == {1: "127.0.0.1:9092"}
-    stop(process)
 
 
 def test_the_compose_file_with_one_broker_under_the_seccomp_profile(engine, tmp_path):

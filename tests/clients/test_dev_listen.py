@@ -124,7 +124,7 @@ def running(network, box, *command):
 
 
 def test_the_image_with_a_published_port(network):
-    command = json.loads(re.search(r"^CMD (.*)", (ROOT / "deploy/container/Containerfile").read_text(), re.MULTILINE)[1])
+    command = re.search(r"docker run .*\\\n(.*)", (ROOT / "docs/deploy/kubernetes.md").read_text())[1].split()
     address = publish(network)
     with container(memory_mib=256) as box, running(network, box, f"MILLRACE_DEV_ADVERTISE={address}", *command) as dev:
         assert dev.stdout.readline() == f"bootstrap: {address}\n"

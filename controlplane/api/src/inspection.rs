@@ -11,6 +11,7 @@ pub enum Inspection {
     Owners,
     /// Applies these settings of `process_support::log_levels` first.
     LogLevels(Vec<LogLevel>),
+    Store,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -20,6 +21,17 @@ pub enum Inspected {
     /// The largest first.
     Owners(Vec<StateOwner>),
     LogLevels(Vec<LogLevel>),
+    Store(StoreState),
+}
+
+/// What the metadata says about the object store.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoreState {
+    /// The number of the newest snapshot, which may still be on its way. 0 without a store.
+    pub snapshot: u64,
+    pub tiered_partitions: u64,
+    pub tiered_bytes: u64,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -68,6 +80,7 @@ crate::formats! {
         1 Disk,
         2 Owners,
         3 LogLevels(Vec<LogLevel>),
+        4 Store,
     }
 }
 
@@ -76,5 +89,6 @@ crate::formats! {
         1 Disk(DiskState),
         2 Owners(Vec<StateOwner>),
         3 LogLevels(Vec<LogLevel>),
+        4 Store(StoreState),
     }
 }

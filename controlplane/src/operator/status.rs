@@ -3,6 +3,7 @@
 use super::answers::{Answer, Answers, Form};
 use super::polling::{required_newest, settled};
 use super::table::Table;
+use super::tiering::StoreSummary;
 use super::verdict::Health;
 use super::{
     balancer, configs, disks, failures, health, mirror_status, partition_health, security,
@@ -22,6 +23,7 @@ pub struct ClusterStatus {
     security: Option<SecuritySummary>,
     transactions: Option<TransactionSummary>,
     balancer: balancer::Summary,
+    store: Option<StoreSummary>,
     responding: usize,
     asked: usize,
 }
@@ -80,6 +82,7 @@ impl ClusterStatus {
             security: security.ok(),
             transactions: transactions.ok(),
             balancer,
+            store: StoreSummary::read(client, &answers).await,
             responding: answers.iter().filter(|(_, it)| it.is_ok()).count(),
             asked: answers.len(),
         })
@@ -135,7 +138,7 @@ impl ClusterStatus {
             "committed_offsets": self.newest.committed_offsets,
             "transactions": self.transactions.as_ref().map(transactions::to_json),
             "balancer": self.balancer.json,
-            "object_store": tiering::StoreSummary::of(image).map(|it| it.json()),
+            "object_store": self.store.as_ref().map(StoreSummary::json),
             "listeners": self.listeners(),
             "users": security.map(|it| it.users.len()),
             "acls": security.map(|it| it.acl_count),
@@ -165,7 +168,7 @@ impl ClusterStatus {
             "controllers: {} of {} respond\n",
             self.responding, self.asked
         );
-        text.extend(tiering::StoreSummary::of(image).map(|it| it.text()));
+        text.extend(self.store.as_ref().map(StoreSummary::text));
         text.extend(self.transactions.as_ref().map(transactions::to_text));
         text += &self.balancer.text;
         text.extend(self.security.as_ref().map(|it| {

@@ -1,6 +1,6 @@
 //! Restores a deleted topic from the object store, and shows the restore of a whole cluster.
 
-use super::answers::{Answer, Form};
+use super::answers::{Answer, Answers, Form, TIME_MAX, newest};
 use super::waiting::{ASK_TIME_MAX, metadata};
 use anyhow::{Context, bail, ensure};
 use config_tables::backup::BackupConfig;
@@ -8,8 +8,9 @@ use control_api::calls::RestoreTopic;
 use control_api::client::ControlClient;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
+use control_api::inspection::{Inspected, Inspection, StoreState};
 use control_api::level::Level;
-use control_api::message::ControlError;
+use control_api::message::{ControlError, NodeStatus};
 use control_api::tiering::TopicRestore;
 use serde_json::{Value, json};
 
@@ -22,31 +23,34 @@ pub(super) fn restore_problem(image: &MetadataImage) -> Option<String> {
 
 /// What the metadata says about the object store. Brokers report its failures separately.
 pub(super) struct StoreSummary {
-    snapshot: u64,
-    tiered_partitions: usize,
-    tiered_bytes: u64,
+    state: StoreState,
     backup_interval_ms: Option<u64>,
 }
 
 impl StoreSummary {
-    /// `None` for a cluster that has never had a store.
-    pub(super) fn of(image: &MetadataImage) -> Option<StoreSummary> {
-        let remotes = image.replica_states.values().filter_map(|it| it.remote);
-        let sizes = Vec::from_iter(remotes.map(|it| it.manifest.all.bytes));
-        let claims = &image.store_claims;
-        (claims.current.sequence > 0).then(|| StoreSummary {
-            snapshot: claims.current.sequence,
-            tiered_partitions: sizes.len(),
-            tiered_bytes: sizes.iter().sum(),
-            backup_interval_ms: BackupConfig::resolve(image.broker_configs.get(&None)).interval_ms,
+    /// `None` for a cluster that has never had a store, and if no controller tells.
+    pub(super) async fn read(client: &ControlClient, answers: &Answers) -> Option<StoreSummary> {
+        let newest = newest(answers).filter(|it| it.levels.contain(Level::INSPECTIONS))?;
+        let is_newest = |it: &NodeStatus| it.node == newest.node;
+        let (address, _) = answers
+            .iter()
+            .find(|(_, it)| it.as_ref().is_ok_and(is_newest))?;
+        let inspected = client.inspect(address, Inspection::Store, TIME_MAX).await;
+        let Ok(Inspected::Store(state)) = inspected else {
+            return None;
+        };
+        let backup = BackupConfig::resolve(newest.image.broker_configs.get(&None));
+        (state.snapshot > 0).then_some(StoreSummary {
+            state,
+            backup_interval_ms: backup.interval_ms,
         })
     }
 
     pub(super) fn json(&self) -> Value {
         json!({
-            "snapshot": self.snapshot,
-            "tiered_partitions": self.tiered_partitions,
-            "tiered_bytes": self.tiered_bytes,
+            "snapshot": self.state.snapshot,
+            "tiered_partitions": self.state.tiered_partitions,
+            "tiered_bytes": self.state.tiered_bytes,
             "backup_interval_ms": self.backup_interval_ms,
         })
     }
@@ -58,9 +62,9 @@ impl StoreSummary {
         };
         format!(
             "object store at snapshot {}: {} tiered partitions with {} MiB, continuous backup {backup}\n",
-            self.snapshot,
-            self.tiered_partitions,
-            self.tiered_bytes.div_ceil(1 << 20)
+            self.state.snapshot,
+            self.state.tiered_partitions,
+            self.state.tiered_bytes.div_ceil(1 << 20)
         )
     }
 }
