@@ -225,8 +225,25 @@ impl Destination {
         });
     }
 
+    /// The least time in which the mirror's rate limit allows a copy of the whole source.
+    fn rate_limited_ms(&self, source: &Cluster) -> u64 {
+        let sizes = source.places().into_iter().filter_map(|place| {
+            let leader = source.partition(&place)?.leader?;
+            Some(
+                super::stored::replica(source, leader, &place)?
+                    .log()
+                    .bytes(),
+            )
+        });
+        let mirrors = self.mirrors();
+        let rate = mirrors.by_name.values().map(|it| it.bytes_per_second).sum();
+        (1_000 * sizes.sum::<u64>()).checked_div(rate).unwrap_or(0)
+    }
+
     fn wait(&mut self, what: &str, source: &Cluster, is_done: impl Fn(&Self) -> bool) {
-        let deadline = source.clients.now().after_ms(PATIENCE_MS);
+        let copy_ms = self.rate_limited_ms(source);
+        tracing::debug!(what, copy_ms, "waiting for the mirror");
+        let deadline = source.clients.now().after_ms(PATIENCE_MS + copy_ms);
         while !is_done(self) {
             assert!(
                 source.clients.now() < deadline,
