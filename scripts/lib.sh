@@ -99,7 +99,7 @@ build() {
   needs_rust
   folder=$profile
   if [[ $profile == dev ]]; then folder=debug; fi
-  bin=$(cd "$ROOT" && realpath -m -- "${CARGO_TARGET_DIR:-target}/$folder")
+  bin=$(cd "$ROOT" && realpath -m -- "${CARGO_TARGET_DIR:-target}/${CARGO_BUILD_TARGET:-}/$folder")
   [[ -x $bin/millrace ]] || echo "building $* with profile $profile: the first release build takes about 20 minutes on two cores, and 35 with LTO" >&2
   (cd "$ROOT" && cargo build --profile "$profile" --locked --bins "${@/#/--package=}")
 }
