@@ -14,11 +14,13 @@ ALLOW, FAIL_WITH = 0x7FFF0000, 0x00050000
 PR_SET_SECCOMP, PR_SET_NO_NEW_PRIVS, SECCOMP_MODE_FILTER = 22, 38, 2
 
 
-def refuse_io_uring() -> None:
-    """Applies to this thread and to everything that it starts."""
+def refuse_io_uring(unimplemented: tuple[int, ...] = ()) -> None:
+    """Applies to this thread and to everything that it starts. The calls in `unimplemented` fail with ENOSYS."""
     steps = [(LOAD_WORD, 0, 0, 0)]
     for call in IO_URING_CALLS:
         steps += [(JUMP_IF_EQUAL, 0, 1, call), (RETURN, 0, 0, FAIL_WITH | errno.EPERM)]
+    for call in unimplemented:
+        steps += [(JUMP_IF_EQUAL, 0, 1, call), (RETURN, 0, 0, FAIL_WITH | errno.ENOSYS)]
     steps.append((RETURN, 0, 0, ALLOW))
     code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
     program = struct.pack("HP", len(steps), ctypes.addressof(code))

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import platform
 import signal
 import subprocess
 import sys
@@ -12,6 +13,9 @@ import pytest
 from cluster import script, wait_until
 from container import container
 from millrace_command import SECONDS_MAX, error, output, program, result
+from restricted import refuse_io_uring
+
+PWRITEV2 = {"x86_64": 328, "aarch64": 287}
 
 # Runs the real server. The first time, it inherits a socket that has taken its port after `millrace dev` checked it.
 PORT_THIEF = """#!{python}
@@ -113,6 +117,18 @@ def test_a_port_that_is_taken_during_the_start_is_replaced(tmp_path, scratch, na
     assert list(scratch.iterdir()) == [Path(cluster["data"])]
     assert cluster["bootstrap"] in output("cluster", "status", "-b", cluster["bootstrap"]).decode()
     assert "is in use" in error("dev", "--temporary", "--port", cluster["port"])
+
+
+def test_it_runs_with_the_system_calls_of_an_emulator():
+    command = [program(), "dev", "--temporary", "--detach", "--json"]
+    started = subprocess.check_output(command, preexec_fn=lambda: refuse_io_uring((PWRITEV2[platform.machine()],)), timeout=SECONDS_MAX)
+    cluster = json.loads(started)
+    profile = ["--profile", cluster["profile"]]
+    output("topic", "create", "orders", *profile)
+    output("topic", "produce", "orders", *profile, stdin=b"record\n")
+    output("dev", "kill", "broker", 1, "--data", cluster["data"])
+    output("dev", "start", "broker", 1, "--data", cluster["data"])
+    assert output("topic", "consume", "orders", "--count", 1, *profile) == b"record\n"
 
 
 def test_a_failed_start_leaves_nothing(scratch, monkeypatch):

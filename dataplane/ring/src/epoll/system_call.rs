@@ -136,6 +136,28 @@ impl SystemCall {
     /// # Safety
     /// The request or buffer that the call was made from must be alive and unused until this returns.
     pub(super) unsafe fn run(self) -> i32 {
+        // SAFETY: the caller's promise.
+        let result = unsafe { self.run_once() };
+        if result != -libc::ENOSYS || self.number != libc::SYS_pwritev2 {
+            return result;
+        }
+        // qemu-user has no `pwritev2`. Its only flag here is `RWF_DSYNC`.
+        let [file, .., flags] = self.arguments;
+        // SAFETY: `pwritev` takes the same arguments, without the flags.
+        let written = unsafe { call(libc::SYS_pwritev, &self.arguments[..5]).run_once() };
+        if written < 0 || flags == 0 {
+            return written;
+        }
+        // SAFETY: it takes no address.
+        match unsafe { call(libc::SYS_fdatasync, &[file]).run_once() } {
+            0.. => written,
+            error => error,
+        }
+    }
+
+    /// # Safety
+    /// As for [`SystemCall::run`].
+    unsafe fn run_once(&self) -> i32 {
         let [a, b, c, d, e, f] = self.arguments;
         // SAFETY: the constructors above pair each address with a length within its memory, which the caller keeps alive.
         match unsafe { libc::syscall(self.number, a, b, c, d, e, f) } {
