@@ -13,6 +13,7 @@ mod mirror_reverse;
 mod mirror_rollback;
 mod optional;
 mod serve;
+mod store_owner;
 
 pub(crate) use self::admin::on_runtime;
 use self::args::{Command, CommandLine};

@@ -2,11 +2,14 @@
 
 import contextlib
 import itertools
+import os
 import shutil
 import signal
+import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import confluent_kafka
 import pytest
@@ -14,7 +17,7 @@ from confluent_kafka import KafkaException, TopicPartition
 
 import hosts
 import seaweedfs
-from launcher import wait_until
+from launcher import forget_memory, wait_until
 from libraries import alter_topic
 from millrace_command import output
 from s3_proxy import S3Proxy, error, no_faults
@@ -257,6 +260,49 @@ def test_a_partly_copied_store_gives_its_last_complete_state(objects, tmp_path):
         cluster.store = {"tiered_store": objects}
         broken = cluster.restore(1, "--dry-run")
         assert broken.returncode == 1 and b"objects are missing or corrupt" in broken.stdout, broken
+
+
+def test_a_restore_by_root_leaves_a_directory_store_to_its_owner(s3, tmp_path):
+    with tempfile.TemporaryDirectory() as name, BackupSite(tmp_path / "cluster", 9092, 1, {"tiered_store": name}) as cluster:
+        objects = Path(name)
+        cluster.start_with_backup()
+        cluster.wait_for_backup()
+        cluster.replace_disks()
+        before = {objects, *objects.rglob("*")}
+        for path in before:
+            os.chown(path, 1234, 5678)
+        restored = cluster.restore(1, "--no-wait")
+        assert restored.returncode == 0, restored
+        added = [path.stat() for path in set(objects.rglob("*")) - before]
+        assert {(it.st_uid, it.st_gid) for it in added} == {(1234, 5678)}
+
+
+def test_a_disk_that_is_replaced_during_a_restore_loses_nothing(objects, tmp_path):
+    """The controllers cannot know that the lost leader had accepted no writes, so they wait for an unclean election."""
+    with BackupSite(tmp_path / "cluster", 9092, 3, {"tiered_store": objects}) as cluster:
+        cluster.start_with_backup()
+        cluster.create_topic("events", 6, [])
+        output("topic", "create", "single", "--partitions", 3, "--replicas", 1, "-b", cluster.bootstrap)
+        cluster.produce("events", range(20), 6)
+        cluster.produce("single", range(20), 3)
+        cluster.wait_for_backup()
+        cluster.replace_disks()
+        assert [cluster.restore(number, "--no-wait").returncode for number in cluster.numbers] == [0] * 3
+        (catalog,) = objects.glob("*/backup/*.restore")
+        hidden = catalog.rename(tmp_path / "catalog")
+        cluster.start()
+        wait_until(lambda: "cannot read the catalog" in cluster.status(), "a failed read of the catalog", every=0.25)
+        cluster.kill("broker", 2)
+        forget_memory(cluster.data / "broker-2")
+        shutil.rmtree(cluster.data / "broker-2")
+        cluster.spawn("broker", 2)
+        cluster.wait_ready("broker", 2)
+        hidden.rename(catalog)
+        wait_until(lambda: "disk missing" in cluster.status(), "the report of the new disk", every=0.25)
+        output("partition", "elect", "--unclean", "--yes", "-b", cluster.bootstrap)
+        wait_until(lambda: "the restore has not ended" not in cluster.status(), "the end of the restore", 120, 0.25)
+        assert keys(cluster, "events", 6) == [list(range(20))] * 6
+        assert keys(cluster, "single", 3) == [list(range(20))] * 3
 
 
 def stored_bytes(objects):

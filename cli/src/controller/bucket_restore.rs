@@ -1,6 +1,7 @@
 //! `restore --from-bucket`: restores one controller from the object store, and reports what the cluster gets back and what it does not.
 
 use super::args::RestoreArgs;
+use super::store_owner::open_as_owner;
 use crate::confirm::Confirmation;
 use anyhow::Context;
 use chrono::{DateTime, SecondsFormat, Utc};
@@ -50,6 +51,8 @@ pub(super) async fn run(
     let mut restored_ms = Utc::now().timestamp_millis();
     if let Some(target) = &target {
         target.check(&snapshot.image)?;
+        let as_owner = open_as_owner(&config, &snapshot.image.cluster_id).with_context(failed)?;
+        let store = as_owner.unwrap_or(store);
         let wait = Duration::from_millis(snapshot.wait_ms());
         if !wait.is_zero() && !args.no_wait {
             let seconds = wait.as_secs();
