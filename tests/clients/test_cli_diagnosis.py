@@ -1,14 +1,18 @@
 """`millrace log-level` and `millrace support-bundle`."""
 
 import json
+import os
 import re
+import signal
+import socket
 import stat
+import subprocess
 import tarfile
 
 import pytest
 
 from cluster import running_cluster, wait_until
-from millrace_command import error, output, result, run
+from millrace_command import error, output, program, result, run
 from secure import ADMIN, SecureCluster, password_of
 from secure_client import Client
 
@@ -88,6 +92,16 @@ def test_a_bundle_has_the_state_and_the_logs(cluster, tmp_path):
     assert any(name.endswith("broker-2.log") for name in files) and any(b"millrace_build_info" in it for it in files.values())
     assert not any(b"a-private-record" in it for it in files.values())
     assert "cannot create" in error("support-bundle", "-o", path, *cluster.profile)
+
+
+def test_an_interrupted_bundle_leaves_no_file(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        silent.settimeout(60)
+        address = f"127.0.0.1:{silent.getsockname()[1]}"
+        command = [program(), "support-bundle", "-o", tmp_path / "bundle", "-b", address]
+        with subprocess.Popen(command, start_new_session=True) as collecting, silent.accept()[0]:
+            os.killpg(collecting.pid, signal.SIGTERM)
+    assert list(tmp_path.iterdir()) == []
 
 
 def test_a_bundle_has_no_secret_and_outlasts_the_brokers(tmp_path):

@@ -5,14 +5,16 @@ use chrono::Utc;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use std::fs::File;
+use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 const DIRECTORY: &str = "millrace-bundle";
 
 pub(super) struct Archive {
-    tar: tar::Builder<GzEncoder<File>>,
-    unfinished: Unfinished,
+    /// In memory, so that an interrupted command leaves no file.
+    tar: tar::Builder<GzEncoder<Vec<u8>>>,
+    path: PathBuf,
     contents: Contents,
 }
 
@@ -23,28 +25,20 @@ pub(super) struct Contents {
     pub(super) missing: Vec<String>,
 }
 
-/// Removes the file unless it was completed.
-struct Unfinished(Option<PathBuf>);
-
-impl Drop for Unfinished {
-    fn drop(&mut self) {
-        // The error that has ended the command is reported instead.
-        let _ = self.0.take().map(std::fs::remove_file);
-    }
+fn create_file(path: &Path) -> Result<File> {
+    let mut options = File::options();
+    let file = options.write(true).create_new(true).mode(0o600).open(path);
+    file.with_context(|| format!("cannot create {}", path.display()))
 }
 
 impl Archive {
-    /// It never replaces a file.
+    /// Checks that the file can be created. It never replaces one.
     pub(super) fn create(path: &Path) -> Result<Archive> {
-        let file = File::options()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(path);
-        let file = file.with_context(|| format!("cannot create {}", path.display()))?;
+        create_file(path)?;
+        std::fs::remove_file(path).with_context(|| format!("cannot remove {}", path.display()))?;
         Ok(Archive {
-            tar: tar::Builder::new(GzEncoder::new(file, Compression::fast())),
-            unfinished: Unfinished(Some(path.to_owned())),
+            tar: tar::Builder::new(GzEncoder::new(Vec::new(), Compression::fast())),
+            path: path.to_owned(),
             contents: Contents::default(),
         })
     }
@@ -74,10 +68,13 @@ impl Archive {
             let text = self.contents.missing.join("\n") + "\n";
             self.add("missing.txt", Ok(text.into_bytes()))?;
         }
-        let file = self.tar.into_inner().and_then(GzEncoder::finish);
-        file.and_then(|it| it.sync_all())
-            .context("cannot write the bundle")?;
-        self.unfinished.0 = None;
+        let bytes = self.tar.into_inner().and_then(GzEncoder::finish)?;
+        let mut file = create_file(&self.path)?;
+        if let Err(error) = file.write_all(&bytes).and_then(|()| file.sync_all()) {
+            // The failed write is reported instead.
+            let _ = std::fs::remove_file(&self.path);
+            return Err(error).context("cannot write the bundle");
+        }
         Ok(self.contents)
     }
 }

@@ -2,11 +2,12 @@
 //! the usual rules for choosing a cluster, and so that one that hangs can be ended.
 
 use super::archive::{Archive, file_name};
+use crate::output;
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use serde_json::Value;
 use std::ffi::OsString;
-use std::io::Read;
+use std::io::{IsTerminal, Read};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
@@ -117,6 +118,10 @@ impl Runner {
                 Some(value) => command.env(key, value),
                 None => command.env_remove(key),
             };
+        }
+        if std::io::stderr().is_terminal() {
+            let name = name.unwrap_or_default();
+            output::note(format!("running millrace {words} {name}").trim_end());
         }
         let printed = capture(command)?;
         let Ok(value) = serde_json::from_slice(&printed.stdout) else {
