@@ -1,4 +1,4 @@
-"""Runs the commands of the README and of the getting-started and security pages as written, in a network and pid namespace of their own.
+"""Runs the commands of the manual's pages for a local cluster as written, in a network and pid namespace of their own.
 
 Every `sh` block runs, unless the line before it is `<!-- not run: REASON -->`. A `text` block that directly follows is its expected
 output: each line must appear, where any run of spaces matches any other and `...` matches anything."""
@@ -18,6 +18,14 @@ BLOCK = re.compile(r"^(<!-- not run: [^\n]+ -->\n+)?```sh\n(.*?)^```\n(?:\s*^```
 END_OF_BLOCK = "--- end of block ---"
 ISOLATED = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
 SECONDS_MAX = 240
+LOCAL_CLUSTER = "```sh\nmillrace dev --detach --brokers 3\n```\n"
+PAGES = [
+    "README.md docs/start.md",
+    "docs/secure/overview.md",
+    "docs/use/command.md",
+    "docs/operate/tiered-storage.md",
+    "LOCAL_CLUSTER docs/use/share-groups.md docs/use/compaction.md docs/concepts/durability.md docs/operate/monitoring.md",
+]
 
 
 def pattern_of(line):
@@ -25,10 +33,10 @@ def pattern_of(line):
 
 
 @pytest.mark.skipif(hosts.missing() is not None, reason=str(hosts.missing()))
-@pytest.mark.parametrize("pages", ["README.md docs/start.md", "docs/secure/overview.md"])
+@pytest.mark.parametrize("pages", PAGES)
 @needs("kcat", "curl", "openssl")
 def test_the_commands_of_pages_work_in_one_directory(pages, tmp_path):
-    text = "\n".join((ROOT / page).read_text() for page in pages.split())
+    text = "\n".join(LOCAL_CLUSTER if page == "LOCAL_CLUSTER" else (ROOT / page).read_text() for page in pages.split())
     blocks = [(commands, expected) for left_out, commands, expected in BLOCK.findall(text) if not left_out]
     assert any("millrace dev" in commands for commands, _ in blocks)
     script = "ip link set lo up\n" + "".join(f"{commands}echo '{END_OF_BLOCK}'\n" for commands, _ in blocks)
