@@ -3,10 +3,8 @@
 use control_api::handshake::{HandshakeError, Party, Role, Server};
 use control_api::level::ClusterLevel;
 use control_api::secured::{self, Credentials, Stream};
-use std::io;
 use std::sync::OnceLock;
 use std::time::Duration;
-use tokio::time::timeout;
 
 /// Shown at every handshake of this node's, in both directions.
 #[derive(Debug)]
@@ -49,8 +47,6 @@ impl Identity {
         time: Duration,
     ) -> Result<(Stream, Server), HandshakeError> {
         let party = self.party();
-        let connecting = secured::connect(address, &party, Role::Controller, wanted, time);
-        let connected = timeout(time, connecting).await;
-        connected.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()))
+        secured::connect(address, &party, Role::Controller, wanted, time).await
     }
 }

@@ -150,8 +150,11 @@ async fn part<S: AsyncRead + AsyncWrite + Unpin>(stream: &mut S) {
     let _ = timeout(PARTING_TIME_MAX, parting).await;
 }
 
+/// TLS and the proof of the secret together.
+const HANDSHAKE_ROUND_TRIPS: u32 = 5;
+
 /// Connects to a controller at `host:port`. `wanted`: the member that must answer, 0 for any. `time`: for the connection, and
-/// again for everything until both know each other.
+/// again for everything until both know each other. On a slow link, the handshake gets more.
 pub async fn connect(
     address: &str,
     party: &Party,
@@ -160,10 +163,12 @@ pub async fn connect(
     time: Duration,
 ) -> Result<(Stream, Server), HandshakeError> {
     let late = |_| io::Error::from(io::ErrorKind::TimedOut);
+    let began = tokio::time::Instant::now();
     let tcp = timeout(time, resolver::connect(address))
         .await
         .map_err(late)??;
     tcp.set_nodelay(true)?;
+    let round_trip = began.elapsed();
     let introducing = async {
         let peer = tcp.peer_addr()?;
         if !party.credentials.admits(peer.ip()) {
@@ -173,7 +178,7 @@ pub async fn connect(
         let server = handshake::offer(&mut stream, party, role, wanted).await?;
         Ok((stream, server))
     };
-    let connected = timeout(time, introducing).await;
+    let connected = timeout(time + round_trip * HANDSHAKE_ROUND_TRIPS, introducing).await;
     let connected = connected.unwrap_or_else(|elapsed| Err(late(elapsed).into()));
     // An operator's command says it itself.
     if let (Err(error), Role::Controller | Role::Broker) = (&connected, role) {
