@@ -177,6 +177,37 @@ def test_consuming_stops_before_an_offset_or_a_time(cluster, topic):
         assert (consumer.communicate(timeout=SECONDS_MAX)[0], consumer.returncode) == (b"6\n", 0)
 
 
+def test_transaction_markers_do_not_count_as_records_of_a_time(cluster, topic):
+    create(topic)
+    producer = Producer({"bootstrap.servers": cluster.bootstrap, "transactional.id": topic})
+    producer.init_transactions(SECONDS_MAX)
+    for number in range(5):
+        producer.begin_transaction()
+        producer.produce(topic, str(number), timestamp=TIME + number)
+        producer.commit_transaction(SECONDS_MAX)
+    assert output("topic", "consume", topic, "--start-time", TIME + 2, "--end-time", TIME + 4) == lines([2, 3])
+    assert output("topic", "consume", topic, "--start-time", TIME + 5, "-e") == b""
+
+
+@pytest.mark.parametrize("flag", [None, "--group", "--share-group"])
+def test_a_recreated_topic_ends_a_named_consumer_and_restarts_a_pattern(topic, flag):
+    queue(topic)
+    output("topic", "produce", topic, stdin=b"old\n")
+    with consuming(topic) as named, consuming(topic, "--regex", *([flag, topic] if flag else [])) as matching:
+        assert (named.stdout.readline(), matching.stdout.readline()) == (b"old\n", b"old\n")
+        if flag:
+            wait_until(lambda: result("group", "describe", topic)["total_lag"] == 0, "the commit")
+        for consumer in (named, matching):
+            consumer.send_signal(signal.SIGSTOP)
+        output("topic", "delete", topic)
+        create(topic)
+        output("topic", "produce", topic, stdin=b"first\nsecond\n")
+        for consumer in (named, matching):
+            consumer.send_signal(signal.SIGCONT)
+        assert b"created again" in named.communicate(timeout=SECONDS_MAX)[1] and named.returncode == 1
+        assert b"first\n" in iter(matching.stdout.readline, b"")
+
+
 def test_several_topics_are_read_and_committed(topic):
     names = [f"{topic}-{letter}" for letter in "ab"]
     for name in [*names, f"{topic}-ab"]:
@@ -234,6 +265,9 @@ def test_a_share_consumer_skips_markers_and_aborted_records(cluster, topic):
         producer.produce(topic, value)
         producer.flush(SECONDS_MAX)
         end(SECONDS_MAX)
+    producer.begin_transaction()
+    producer.produce(topic, "open")
+    producer.flush(SECONDS_MAX)
     assert output("topic", "consume", topic, "--share-group", topic, "-e") == b"a\nc\n"
 
 

@@ -1,6 +1,7 @@
 //! Where `millrace topic consume` begins and stops in each partition.
 
 use super::progress::{Position, Positions};
+use super::time_search::first_offsets_at;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, value_parser};
 use controlplane::operator::{parse_past_time, parse_time};
@@ -66,8 +67,12 @@ impl Bounds {
             true => client.last_stable_offsets(partitions).await?,
             false => Offsets::new(),
         };
-        let at_start_time = offsets_at(client, partitions, self.start_time).await?;
-        let at_end_time = offsets_at(client, partitions, self.end_time).await?;
+        let mut search = async |time_ms| match time_ms {
+            Some(ms) => first_offsets_at(client, &ranges, ms).await.map(Some),
+            None => Ok(None),
+        };
+        let at_start_time = search(self.start_time).await?;
+        let at_end_time = search(self.end_time).await?;
         let mut positions = Positions::new();
         for partition in partitions {
             let (topic, index) = partition;
@@ -102,16 +107,5 @@ impl Bounds {
             ensure!(start <= end, "--end-time is before --start-time");
         }
         Ok(())
-    }
-}
-
-async fn offsets_at(
-    client: &mut Client,
-    partitions: &[TopicPartition],
-    time_ms: Option<i64>,
-) -> Result<Option<Offsets>> {
-    match time_ms {
-        Some(ms) => client.offsets_at(partitions, ms).await.map(Some),
-        None => Ok(None),
     }
 }

@@ -73,6 +73,11 @@ impl<'a> Membership<'a> {
         &self.partitions
     }
 
+    /// A topic that was created again has the name of an assigned one, but another id.
+    pub(super) fn is_assigned(&self, topic: &Uuid) -> bool {
+        self.assignment.contains_key(topic)
+    }
+
     pub(super) fn is_heartbeat_due(&self) -> bool {
         now() >= self.heartbeat_due
     }

@@ -20,6 +20,7 @@ mod share_session;
 mod storage;
 mod subscription;
 mod template;
+mod time_search;
 mod trim;
 
 use crate::client_options::ClientOptions;

@@ -11,7 +11,7 @@ use super::share_session::{Acknowledgements, Outcome, Partitions, Run, ShareSess
 use super::subscription::Subscription;
 use crate::output;
 use anyhow::{Context, Result, ensure};
-use kafka_client::configs::Resource;
+use kafka_client::configs::{Config, Resource};
 use kafka_client::error::{check, code_of, name_permission};
 use kafka_client::metadata::Metadata;
 use kafka_client::offsets::Offsets;
@@ -23,6 +23,7 @@ use wire::messages::share_fetch::{PartitionData, ShareFetchResponse};
 use wire::{ApiKey, ErrorCode};
 
 const FETCH_RECORDS_MAX: u64 = 500;
+const RESET_CONFIG: &str = "share.auto.offset.reset";
 
 struct ShareConsumer<'a> {
     group: &'a str,
@@ -49,11 +50,14 @@ pub(super) async fn run(
     printer: Printer,
     until_end: bool,
 ) -> Result<()> {
+    // A consumer need not have the permission to read them.
+    let configs = client.configs(Resource::Group(group)).await;
+    let configs = configs.unwrap_or_default();
     let ends = match until_end {
-        true => Some(end_offsets(client, &subscription).await?),
+        true => Some(Ends::read(client, &subscription, &configs).await?),
         false => None,
     };
-    explain_start(client, group).await;
+    explain_start(client, group, &configs).await;
     let interrupt = Interrupt::install()?;
     let mut consumer = ShareConsumer {
         group,
@@ -71,32 +75,49 @@ pub(super) async fn run(
     result
 }
 
-/// The end of each partition that has records.
-async fn end_offsets(client: &mut Client, subscription: &Subscription) -> Result<Offsets> {
-    let partitions = subscription.partitions();
-    let ranges = client.log_ranges(&partitions).await?;
-    let mut ends = Offsets::new();
-    for partition in partitions {
-        let log = ranges.get(&partition);
-        let log = log
-            .with_context(|| format!("partition {}-{} has no leader", partition.0, partition.1))?;
-        ends.extend((!log.is_empty()).then_some((partition, log.end)));
+/// Where `--until-end` stops.
+struct Ends {
+    /// The end of each partition that has records.
+    offsets: Offsets,
+    /// Whether the group skips the existing records of a partition that is new to it.
+    starts_at_end: bool,
+}
+
+impl Ends {
+    async fn read(client: &mut Client, topics: &Subscription, configs: &[Config]) -> Result<Ends> {
+        let is_set = |name: &str, value: &str| {
+            let mut all = configs.iter();
+            all.any(|it| it.name == name && it.value.as_deref() == Some(value))
+        };
+        let partitions = topics.partitions();
+        let ranges = client.log_ranges(&partitions).await?;
+        let stable = match is_set("share.isolation.level", "read_committed") {
+            true => client.last_stable_offsets(&partitions).await?,
+            false => Offsets::new(),
+        };
+        let mut offsets = Offsets::new();
+        for partition in partitions {
+            let (topic, index) = &partition;
+            let log = ranges.get(&partition);
+            let log = log.with_context(|| format!("partition {topic}-{index} has no leader"))?;
+            let end = stable
+                .get(&partition)
+                .map_or(log.end, |it| log.end.min(*it));
+            offsets.extend((end > log.start).then_some((partition, end)));
+        }
+        Ok(Ends {
+            offsets,
+            starts_at_end: is_set(RESET_CONFIG, "latest"),
+        })
     }
-    Ok(ends)
 }
 
 /// Unlike a plain `consume`, a new share group skips the existing records by default.
-async fn explain_start(client: &mut Client, group: &str) {
+async fn explain_start(client: &mut Client, group: &str, configs: &[Config]) {
     if !matches!(client.describe_group(group).await, Ok(None)) {
         return;
     }
-    let configs = client
-        .configs(Resource::Group(group))
-        .await
-        .unwrap_or_default();
-    let reset = configs
-        .iter()
-        .find(|it| it.name == "share.auto.offset.reset");
+    let reset = configs.iter().find(|it| it.name == RESET_CONFIG);
     if reset.is_some_and(|it| it.source == "default") {
         output::note(&format!(
             "share group {group} is new, so it starts at the end of each partition; \
@@ -109,7 +130,7 @@ impl ShareConsumer<'_> {
     async fn consume(
         &mut self,
         client: &mut Client,
-        ends: Option<&Offsets>,
+        ends: Option<&Ends>,
         interrupt: &Interrupt,
     ) -> Result<()> {
         let mut idle = false;
@@ -144,11 +165,16 @@ impl ShareConsumer<'_> {
     }
 
     /// Whether the group, through any of its members, has finished every record below `ends`.
-    async fn has_reached(&self, client: &mut Client, ends: &Offsets) -> Result<bool> {
+    /// Kafka stores start offsets late, so its lag is checked too.
+    async fn has_reached(&self, client: &mut Client, ends: &Ends) -> Result<bool> {
         let offsets = client.share_offsets(self.group).await?;
         Ok(ends
+            .offsets
             .iter()
-            .all(|(key, end)| offsets.get(key).is_some_and(|it| it.start >= *end)))
+            .all(|(key, end)| match offsets.get(key) {
+                Some(offset) => offset.start >= *end || offset.lag == Some(0),
+                None => ends.starts_at_end && self.membership.partitions().contains(key),
+            }))
     }
 
     /// One fetch from each leader. Only an idle consumer lets a leader wait.
@@ -161,7 +187,8 @@ impl ShareConsumer<'_> {
                 .topics
                 .get(topic)
                 .is_some_and(|it| it.contains_key(index));
-            if let Some(id) = metadata.topic_ids.get(topic).filter(|_| is_known) {
+            let id = metadata.topic_ids.get(topic);
+            if let Some(id) = id.filter(|id| is_known && self.membership.is_assigned(id)) {
                 let topics = by_leader
                     .entry(metadata.leader(topic, *index)?)
                     .or_default();

@@ -1,5 +1,6 @@
 //! The topics that `millrace topic consume` reads, by name or by pattern, and their metadata.
 
+use crate::output;
 use anyhow::{Context, Result, ensure};
 use config_tables::topic_config::is_reserved_topic;
 use kafka_client::clock::now;
@@ -99,10 +100,30 @@ impl Subscription {
             for topic in &self.topics {
                 metadata.topic(topic)?;
             }
+            self.remove_recreated(&metadata)?;
             self.metadata = Rc::new(metadata);
             self.metadata_expiry = now() + METADATA_AGE_MAX;
         }
         Ok(Rc::clone(&self.metadata))
+    }
+
+    /// Positions in the old topic mean nothing in the new one. A pattern therefore loses the topic
+    /// until the next refresh, and then reads it from its start.
+    fn remove_recreated(&mut self, metadata: &Metadata) -> Result<()> {
+        for (topic, id) in &metadata.topic_ids {
+            let is_recreated = self
+                .metadata
+                .topic_ids
+                .get(topic)
+                .is_some_and(|old| old != id);
+            if is_recreated && self.topics.contains(topic) {
+                let text = format!("topic {topic} was deleted and created again");
+                ensure!(!self.patterns.is_empty(), text);
+                output::note(&format!("{text}; its first records may be printed twice"));
+                self.topics.remove(topic);
+            }
+        }
+        Ok(())
     }
 }
 

@@ -1,0 +1,109 @@
+//! Finds the first record at or after a time.
+//!
+//! ListOffsets also matches transaction markers, which have the broker's time. If the records have
+//! older event times, its offset is too low, so the search continues through the records.
+
+use super::aborted::AbortedFilter;
+use super::batches::read_records;
+use anyhow::{Context, Result};
+use kafka_client::error::check;
+use kafka_client::metadata::Metadata;
+use kafka_client::offsets::{Offsets, TopicPartition};
+use kafka_client::{Client, retry};
+use std::collections::BTreeMap;
+use std::ops::{ControlFlow, Range};
+use wire::Array;
+use wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+
+/// Usually the first batch has the record, and a broker returns that batch whatever its size.
+const FIRST_FETCH_BYTES: i32 = 4 << 10;
+const FETCH_BYTES: i32 = 1 << 20;
+const FETCH_WAIT_MS: i32 = 500;
+
+/// Partitions without such a record are left out.
+pub(super) async fn first_offsets_at(
+    client: &mut Client,
+    logs: &BTreeMap<TopicPartition, Range<i64>>,
+    time_ms: i64,
+) -> Result<Offsets> {
+    let partitions = Vec::from_iter(logs.keys().cloned());
+    let mut found = Offsets::new();
+    let mut cached = None;
+    for (partition, listed) in client.offsets_at(&partitions, time_ms).await? {
+        let end = logs.get(&partition).map_or(listed, |log| log.end);
+        let mut search = Search {
+            partition: &partition,
+            time_ms,
+            next: listed,
+            bytes_max: FIRST_FETCH_BYTES,
+        };
+        while search.next < end {
+            let step = retry(async || search.step(client, &mut cached).await).await;
+            let (topic, index) = &partition;
+            if step.with_context(|| format!("cannot search partition {topic}-{index}"))? {
+                found.insert(partition.clone(), search.next);
+                break;
+            }
+        }
+    }
+    Ok(found)
+}
+
+struct Search<'a> {
+    partition: &'a TopicPartition,
+    time_ms: i64,
+    /// All records below this offset are earlier than the time.
+    next: i64,
+    bytes_max: i32,
+}
+
+impl Search<'_> {
+    /// One fetch. Returns whether the search ends at `next`.
+    async fn step(&mut self, client: &mut Client, cached: &mut Option<Metadata>) -> Result<bool> {
+        let (topic, index) = self.partition;
+        // After a failure, the next step reads the metadata again.
+        let metadata = match cached.take().filter(|it| it.topics.contains_key(topic)) {
+            Some(metadata) => metadata,
+            None => client.metadata(Some(&[topic])).await?,
+        };
+        let partitions = [FetchPartition {
+            partition: *index,
+            fetch_offset: self.next,
+            partition_max_bytes: self.bytes_max,
+            ..Default::default()
+        }];
+        let topics = [FetchTopic {
+            topic,
+            partitions: Array::from(&partitions),
+            ..Default::default()
+        }];
+        let request = FetchRequest {
+            max_bytes: FETCH_BYTES,
+            max_wait_ms: FETCH_WAIT_MS,
+            min_bytes: 1,
+            topics: Array::from(&topics),
+            ..Default::default()
+        };
+        let mut is_found = false;
+        let fetched = client.call(metadata.leader(topic, *index)?, &request, |response| {
+            check(response.error_code, None)?;
+            let mut all = response
+                .responses
+                .iter()
+                .flat_map(|it| it.partitions.iter());
+            let data = all.next().context("the response has no partition")?;
+            check(data.error_code, None)?;
+            read_records(data.records, AbortedFilter::default(), |record| {
+                is_found = record.offset >= self.next && record.timestamp >= self.time_ms;
+                Ok(match is_found {
+                    true => ControlFlow::Break(()),
+                    false => ControlFlow::Continue(()),
+                })
+            })
+        });
+        self.next = fetched.await?.max(self.next);
+        self.bytes_max = FETCH_BYTES;
+        *cached = Some(metadata);
+        Ok(is_found)
+    }
+}
