@@ -87,6 +87,20 @@ def test_a_signal_removes_everything(scratch, how):
     assert list(scratch.iterdir()) == [] and not any(map(is_running, pids))
 
 
+@pytest.mark.parametrize("crashes", [False, True])
+def test_a_crash_prints_the_logs_and_fails_but_a_stop_does_not(scratch, capfd, crashes):
+    with launched("--json") as dev:
+        cluster = json.loads(dev.stdout.readline())
+        if crashes:
+            for pid in server_pids(cluster):
+                os.kill(pid, signal.SIGKILL)
+        else:
+            output("dev", "stop", "--data", cluster["data"])
+        assert dev.wait(SECONDS_MAX) == int(crashes)
+    assert ("broker started" in capfd.readouterr().err) == crashes
+    assert list(scratch.iterdir()) == []
+
+
 def test_it_ends_with_the_process_that_started_it(scratch):
     with launched(prefix=["sh", "-c", '"$@"; true', "sh"]) as parent:
         assert parent.stdout.readline().startswith("bootstrap: 127.0.0.1:")

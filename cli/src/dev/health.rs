@@ -14,6 +14,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 const HEALTHY_TIME_MAX: Duration = Duration::from_secs(60);
+const IN_SYNC_TIME_MAX: Duration = Duration::from_secs(5);
 const HELPER_TIME_MAX: Duration = Duration::from_secs(15);
 const HELPER_POLL_PAUSE: Duration = Duration::from_millis(2);
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -64,7 +65,23 @@ impl Startup<'_> {
         if self.cluster.secure {
             self.retry(create_administrator)?;
         }
-        self.retry(smoke_test)
+        self.retry(smoke_test)?;
+        if age == Age::Existing && self.cluster.brokers > 1 {
+            self.wait_for_replicas();
+        }
+        Ok(())
+    }
+
+    /// It gives up silently, because a damaged or shrunken cluster must start too.
+    fn wait_for_replicas(&self) {
+        let deadline = now() + IN_SYNC_TIME_MAX;
+        for broker in self.cluster.members_of(Kind::Broker) {
+            let port = self.cluster.metrics_port(broker);
+            let is_in_sync = || http::get(port, "/readyz/in-sync").is_some();
+            while !is_in_sync() && now() < deadline && !self.stop.is_made() {
+                sleep(RETRY_PAUSE_MAX);
+            }
+        }
     }
 
     /// Repeats a step until it succeeds, a process exits, a stop is requested or the time is up.

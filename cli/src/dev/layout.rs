@@ -106,7 +106,7 @@ impl Cluster {
     pub(super) fn load(data: &Path) -> Result<Self> {
         ensure!(
             data.join(PARAMETERS_FILE).is_file(),
-            "no cluster in {}; pass the --data directory that the cluster was started with",
+            "no cluster in {}; pass the --data directory that the cluster was started with, or that --temporary printed",
             data.display()
         );
         Self::load_or_default(data)

@@ -170,13 +170,27 @@ fn raise_limits() {
 
 /// A pid file can outlive its process and the pid can be reused, so the command line must name the member's data directory.
 pub(super) fn running_pid(cluster: &Cluster, member: Member) -> Option<Pid> {
-    let text = fs::read_to_string(cluster.pid_file(member)).ok()?;
-    let pid: i32 = text.trim().parse().ok()?;
+    let pid = stored_pid(cluster, member)?;
     let command_line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let data = cluster.data_of(member);
     let mut words = command_line.split(|byte| *byte == 0);
     words.find(|word| *word == data.as_os_str().as_bytes())?;
     Pid::from_raw(pid)
+}
+
+fn stored_pid(cluster: &Cluster, member: Member) -> Option<i32> {
+    let text = fs::read_to_string(cluster.pid_file(member)).ok()?;
+    text.trim().parse().ok()
+}
+
+/// A process loses its command line before its threads have closed its files and ports.
+fn is_exiting(cluster: &Cluster, member: Member) -> bool {
+    let read =
+        |name| fs::read_to_string(format!("/proc/{}/{name}", stored_pid(cluster, member)?)).ok();
+    let (Some(command_line), Some(status)) = (read("cmdline"), read("status")) else {
+        return false;
+    };
+    command_line.is_empty() && !status.contains("\nThreads:\t1\n")
 }
 
 pub(super) fn any_running(cluster: &Cluster) -> bool {
@@ -195,7 +209,7 @@ pub(super) fn signal(cluster: &Cluster, member: Member, signal: Signal) -> Resul
 /// Returns whether the member exited in time, and removes its pid file if so.
 pub(super) fn wait_for_exit(cluster: &Cluster, member: Member) -> bool {
     let deadline = now() + STOP_TIME_MAX;
-    while running_pid(cluster, member).is_some() {
+    while running_pid(cluster, member).is_some() || is_exiting(cluster, member) {
         if now() >= deadline {
             return false;
         }

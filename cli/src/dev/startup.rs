@@ -136,9 +136,15 @@ fn run_cluster(
         true => "stopped\n",
         false => "stopped from elsewhere\n",
     };
+    let has_crashed = cluster.temporary && !stop.is_made() && !temporary::is_destroyed(&cluster);
     if stop.is_made() || cluster.temporary {
         super::shut_down(&cluster)?;
     }
+    ensure!(!has_crashed, "all servers of the cluster have ended");
+    ensure!(
+        !options.detach,
+        "interrupted before the cluster was healthy"
+    );
     match format {
         Format::Text => output::write(text.as_bytes()),
         Format::Json => Ok(()),

@@ -4,6 +4,7 @@ use super::http;
 use super::layout::{Cluster, Kind};
 use super::process::{self, Process};
 use super::stop_request::StopRequest;
+use super::temporary;
 use crate::output::{self, Format};
 use kafka_client::clock::now;
 use std::io::IsTerminal;
@@ -36,9 +37,8 @@ pub(super) fn show(
         sleep(POLL_PAUSE);
         processes.retain_mut(|process| {
             let exited = process.has_exited();
-            if exited && let Some(failure) = process.failure(cluster) {
-                let _ = output::write(start.as_bytes());
-                output::warn(format!("millrace: {failure}"));
+            if exited {
+                report_exit(cluster, process, start);
             }
             !exited
         });
@@ -53,6 +53,21 @@ pub(super) fn show(
     }
     if terminal {
         let _ = output::write(b"\n");
+    }
+}
+
+/// The logs of a temporary cluster are deleted with it, so their ends are printed.
+fn report_exit(cluster: &Cluster, process: &mut Process, line_start: &str) {
+    let Some(failure) = process.failure(cluster) else {
+        return;
+    };
+    if cluster.temporary && temporary::is_destroyed(cluster) {
+        return;
+    }
+    let _ = output::write(line_start.as_bytes());
+    output::warn(format!("millrace: {failure}"));
+    if cluster.temporary {
+        process::show_log(cluster, process.member);
     }
 }
 

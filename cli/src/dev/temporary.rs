@@ -15,6 +15,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 const DIRECTORY_PREFIX: &str = "millrace-temporary-";
+const STOPPING_FILE: &str = "stopping";
 /// With the ports above them, these avoid the default cluster's ports and the ephemeral range.
 const PORTS: Range<u16> = 13_000..16_000;
 const REMOVE_ATTEMPTS_MAX: usize = 50;
@@ -107,6 +108,8 @@ pub(super) fn configure_broker(command: &mut Command) {
 
 /// Kills the processes, whose data needs no clean shutdown, and deletes the directory.
 pub(super) fn destroy(cluster: &Cluster) -> Result<()> {
+    // Without the file, the command in the foreground only reports a crash by mistake.
+    let _ = fs::write(cluster.data.join(STOPPING_FILE), "");
     for member in cluster.members() {
         process::signal(cluster, member, Signal::KILL)?;
     }
@@ -117,6 +120,11 @@ pub(super) fn destroy(cluster: &Cluster) -> Result<()> {
         );
     }
     remove(&cluster.data)
+}
+
+/// Whether [`destroy`] has begun, in any process.
+pub(super) fn is_destroyed(cluster: &Cluster) -> bool {
+    cluster.data.join(STOPPING_FILE).exists() || !cluster.exists()
 }
 
 fn remove(directory: &Path) -> Result<()> {
