@@ -15,6 +15,7 @@ pub(super) struct Archive {
     /// In memory, so that an interrupted command leaves no file.
     tar: tar::Builder<GzEncoder<Vec<u8>>>,
     path: PathBuf,
+    warnings: Vec<String>,
     contents: Contents,
 }
 
@@ -39,6 +40,7 @@ impl Archive {
         Ok(Archive {
             tar: tar::Builder::new(GzEncoder::new(Vec::new(), Compression::fast())),
             path: path.to_owned(),
+            warnings: Vec::new(),
             contents: Contents::default(),
         })
     }
@@ -52,6 +54,7 @@ impl Archive {
                 return Ok(());
             }
         };
+        let name = self.unused_name(name);
         let mut header = tar::Header::new_gnu();
         header.set_size(bytes.len() as u64);
         header.set_mode(0o600);
@@ -59,11 +62,31 @@ impl Archive {
         let path = format!("{DIRECTORY}/{name}");
         let written = self.tar.append_data(&mut header, path, &*bytes);
         written.context("cannot write the bundle")?;
-        self.contents.files.push(name.to_owned());
+        self.contents.files.push(name);
         Ok(())
     }
 
+    /// [`file_name`] can give two texts the same name.
+    fn unused_name(&self, wanted: &str) -> String {
+        let mut name = wanted.to_owned();
+        let mut copies = 1;
+        while self.contents.files.contains(&name) {
+            copies += 1;
+            name = format!("{wanted}.{copies}");
+        }
+        name
+    }
+
+    /// For what a command has printed on stderr beside its result.
+    pub(super) fn warn(&mut self, line: String) {
+        self.warnings.push(line);
+    }
+
     pub(super) fn finish(mut self) -> Result<Contents> {
+        if !self.warnings.is_empty() {
+            let text = self.warnings.join("\n") + "\n";
+            self.add("warnings.txt", Ok(text.into_bytes()))?;
+        }
         if !self.contents.missing.is_empty() {
             let text = self.contents.missing.join("\n") + "\n";
             self.add("missing.txt", Ok(text.into_bytes()))?;

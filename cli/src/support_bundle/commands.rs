@@ -3,8 +3,9 @@
 
 use super::archive::{Archive, file_name};
 use crate::output;
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
+use kafka_client::clock::now;
 use serde_json::Value;
 use std::ffi::OsString;
 use std::io::{IsTerminal, Read};
@@ -15,6 +16,8 @@ use std::thread;
 use std::time::Duration;
 
 const COMMAND_TIME_MAX: Duration = Duration::from_secs(30);
+/// A hung broker delays every command, so no broker, topic or group is described after this.
+const DETAILS_TIME_MAX: Duration = Duration::from_secs(60);
 const OUTPUT_BYTES_MAX: u64 = 64 << 20;
 /// So many topics and so many groups are described. The lists have all.
 const DESCRIBED_MAX: usize = 100;
@@ -109,7 +112,7 @@ impl Connection {
 
 impl Runner {
     /// Some commands print their result and still fail, as `status` does.
-    fn json(&self, words: &str, name: Option<&str>) -> Result<Value> {
+    fn json(&self, archive: &mut Archive, words: &str, name: Option<&str>) -> Result<Value> {
         let mut command = Command::new(&self.program);
         command.args(words.split(' ')).arg("--json");
         command.args(name.into_iter().flat_map(|it| ["--", it]));
@@ -138,12 +141,18 @@ impl Runner {
                     .trim_start_matches("millrace: ")
             );
         };
+        for line in String::from_utf8_lossy(&printed.stderr).lines() {
+            archive.warn(format!(
+                "{words}: {}",
+                line.trim_start_matches("millrace: ")
+            ));
+        }
         Ok(value)
     }
 
     /// Adds the command's output to the archive, and returns it.
     fn add(&self, archive: &mut Archive, words: &str, name: Option<&str>) -> Result<Option<Value>> {
-        let value = self.json(words, name);
+        let value = self.json(archive, words, name);
         let parts = words.split(' ').filter(|it| !it.starts_with("--"));
         let mut path = Vec::from_iter(parts).join("-");
         path.extend(name.map(|it| format!("/{}", file_name(it))));
@@ -165,22 +174,49 @@ impl Runner {
 
 /// Returns whether any server has responded.
 pub(super) fn collect(runner: &Runner, archive: &mut Archive) -> Result<bool> {
-    let has_controllers = runner.add_all(archive, &OF_CONTROLLERS)?.is_some();
+    let deadline = now() + DETAILS_TIME_MAX;
+    let of_controllers = runner.add_all(archive, &OF_CONTROLLERS)?;
     let Some(status) = runner.add_all(archive, &OF_BROKERS)? else {
-        return Ok(has_controllers);
+        return Ok(of_controllers.is_some());
     };
+    if of_controllers.is_some_and(|it| it["cluster_id"] != status["cluster_id"]) {
+        output::note("warning: the brokers and the controllers belong to different clusters");
+    }
+    let mut details = Vec::new();
     for broker in status["brokers"].as_array().into_iter().flatten() {
-        let words = format!("cluster config --all --broker {}", broker["broker"]);
-        runner.add(archive, &words, None)?;
+        details.push(Detail {
+            words: format!("cluster config --all --broker {}", broker["broker"]),
+            name: None,
+        });
     }
     for noun in ["topic", "group"] {
         let list = runner.add(archive, &format!("{noun} list"), None)?;
         let rows = list.iter().filter_map(Value::as_array).flatten();
-        for name in rows.filter_map(|it| it[noun].as_str()).take(DESCRIBED_MAX) {
-            runner.add(archive, &format!("{noun} describe"), Some(name))?;
+        let names = rows.filter_map(|it| it[noun].as_str()).take(DESCRIBED_MAX);
+        details.extend(names.map(|name| Detail {
+            words: format!("{noun} describe"),
+            name: Some(name.to_owned()),
+        }));
+    }
+    for (done, detail) in details.iter().enumerate() {
+        if now() >= deadline {
+            let left = details.len() - done;
+            let late = anyhow!("the cluster responds too slowly");
+            archive.add(
+                &format!("details of {left} brokers, topics or groups"),
+                Err(late),
+            )?;
+            break;
         }
+        runner.add(archive, &detail.words, detail.name.as_deref())?;
     }
     Ok(true)
+}
+
+/// A command that describes one broker, topic or group.
+struct Detail {
+    words: String,
+    name: Option<String>,
 }
 
 pub(super) struct Printed {

@@ -12,6 +12,8 @@ const UNITS: [&str; 2] = ["millrace-broker", "millrace-controller"];
 const JOURNAL_LINES_MAX: usize = 100_000;
 /// From the end of each file.
 const FILE_BYTES_MAX: u64 = 32 << 20;
+/// From the start of each file, to recognize data files such as the Raft log, which has SCRAM keys.
+const SAMPLE_BYTES: u64 = 512;
 
 /// A host without systemd has no journal.
 pub(super) fn collect_journal(seconds: u64, archive: &mut Archive) -> Result<()> {
@@ -60,6 +62,9 @@ fn tail(path: &Path) -> Result<Vec<u8>> {
         "it is a segment with records, not a server's log"
     );
     let mut file = File::open(path)?;
+    let mut start = Vec::new();
+    file.by_ref().take(SAMPLE_BYTES).read_to_end(&mut start)?;
+    ensure!(!start.contains(&0), "it is binary, not a server's log");
     let length = file.metadata()?.len();
     file.seek(SeekFrom::Start(length.saturating_sub(FILE_BYTES_MAX)))?;
     let mut bytes = Vec::new();

@@ -66,11 +66,14 @@ pub(crate) fn run(arguments: Arguments, profile: Option<&str>) -> Result<()> {
         output::note(&format!("warning: {line}"));
     }
     let shown = path.display().to_string();
-    let text = format!(
+    let mut text = format!(
         "wrote {} files to {}\nit has no secrets or records, but it names hosts, topics, groups and principals\n",
         contents.files.len(),
         Printable(&shown)
     );
+    if !arguments.logs.is_empty() {
+        text += "the files from --logs are copied unchecked, so read them before you share it\n";
+    }
     let object = json!({ "file": shown, "files": contents.files, "missing": contents.missing });
     let format = match arguments.json {
         true => Format::Json,
