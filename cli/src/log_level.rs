@@ -37,10 +37,10 @@ pub(crate) struct Arguments {
         conflicts_with = "broker"
     )]
     controller: Vec<u64>,
-    /// Only this module and those below it, as the log names it, such as dataplane::replica [default: all]
+    /// Only this module and those below it, as the log names it, such as dataplane::replica. A misspelled name matches nothing [default: all]
     #[arg(long, value_name = "MODULE", requires = "level")]
     logger: Option<String>,
-    /// Undo the change after this time, in seconds or with a unit. 0 keeps it until the server restarts
+    /// Return to the server's starting level after this time, in seconds or with a unit. 0 keeps the change until the server restarts
     #[arg(long = "for", value_name = "DURATION", default_value = "15m", value_parser = parse::duration(SECONDS, 0..=31_536_000_u64))]
     seconds: u64,
     #[command(flatten)]
@@ -67,7 +67,7 @@ struct Report {
 pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {
     let request = Request {
         level: arguments.level.map(|it| it.to_lowercase()),
-        logger: arguments.logger,
+        logger: arguments.logger.map(|it| it.replace('.', "::")),
         seconds: arguments.seconds,
     };
     request.check()?;
@@ -109,10 +109,10 @@ impl Request {
         }
         let logger = self.logger.as_deref().unwrap_or(ROOT);
         let expiry = (self.seconds > 0).then(|| (self.seconds * 1_000).to_string());
-        vec![
-            LogLevel::new(logger.to_owned(), Some(level.clone())),
-            LogLevel::new(EXPIRY_KEY.to_owned(), expiry),
-        ]
+        // Kafka needs upper case, and knows no expiry.
+        let mut settings = vec![LogLevel::new(logger.to_owned(), Some(level.to_uppercase()))];
+        settings.extend(expiry.map(|it| LogLevel::new(EXPIRY_KEY.to_owned(), Some(it))));
+        settings
     }
 
     fn verify(&self, levels: Levels) -> Result<Levels> {

@@ -91,7 +91,7 @@ pub async fn ask(
     let answers = all_statuses(client, controllers).await;
     let newest = required_newest(&answers)?;
     Ok(match question {
-        Question::Topics => print(&topics::table(&newest.image), form),
+        Question::Topics => topics::list(&newest.image, form),
         Question::Features { .. } => features::describe(&answers, form),
         Question::Brokers | Question::Groups | Question::Status => {
             let summary = security::summary(client, &answers, newest).await;

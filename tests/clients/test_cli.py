@@ -338,4 +338,6 @@ def test_producer_and_consumer_follow_a_new_leader_and_status_reports_the_failur
     done = run("cluster", "status", "--json", "-b", f"127.0.0.1:{cluster.port + 1}")
     assert done.returncode == 1
     assert "broker 1 is fenced" in json.loads(done.stdout)["problems"]
+    with_controllers = json.loads(run("cluster", "status", "--json", "--profile", cluster.data / "profile.toml").stdout)
+    assert [it for it in with_controllers["problems"] if "fenced" in it] == ["broker 1 is fenced"]
     cluster.start("broker", 1)

@@ -44,6 +44,10 @@ def test_a_brokers_log_level_changes_and_returns(cluster):
     wait_until(lambda: provoke() or " DEBUG " in log_of(cluster, "broker-2"), "a debug line", every=0.2)
     assert " DEBUG " not in log_of(cluster, "broker-1")
     assert levels(cluster, "error", "--broker", 2, "--logger", "dataplane::replica")[2, "dataplane::replica"] == "error"
+    with Client(cluster.port) as client:
+        configs = [{"name": "dataplane.share", "config_operation": 0, "value": "WARN"}]
+        client.call("IncrementalAlterConfigs", 1, resources=[{"resource_type": BROKER_LOGGER, "resource_name": "1", "configs": configs}])
+    assert levels(cluster)[1, "dataplane::share"] == "warn"
     assert levels(cluster, "reset") == {(1, "root"): "info", (2, "root"): "info"}
 
     # The audit log outlasts the lowest level.
@@ -78,13 +82,16 @@ def files_of(path):
 def test_a_bundle_has_the_state_and_the_logs(cluster, tmp_path):
     output("topic", "create", "orders", *cluster.profile)
     output("topic", "produce", "orders", *cluster.profile, stdin=b"a-private-record\n")
-    output("topic", "consume", "orders", "-e", "--group=--../odd", *cluster.profile)
+    for group in ("--../odd", "--.. odd"):
+        output("topic", "consume", "orders", "-e", f"--group={group}", *cluster.profile)
     path = tmp_path / "bundle.tar.gz"
     segments = next(cluster.data.glob("broker-1/topics/orders-*/0"))
     extras = ["--logs", cluster.data / "logs", "--logs", segments, "--metrics", f"127.0.0.1:{cluster.port + 1000}"]
+    extras += ["--logs", next(cluster.data.glob("controller-1/meta/log/*.wal"))]
     written = result("support-bundle", "-o", path, *extras, *cluster.profile)
     files = files_of(path)
-    assert [it for it in written["missing"] if "segment" not in it] == [] and sorted(files) == sorted(written["files"])
+    (refused,) = [it for it in written["missing"] if "segment" not in it]
+    assert ".wal: it is binary" in refused and sorted(files) == sorted(written["files"])
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert json.loads(files["status.json"])["verdict"] == "well"
     assert json.loads(files["topic-describe/orders.json"])["topic"] == "orders"

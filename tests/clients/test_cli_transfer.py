@@ -154,6 +154,8 @@ def test_units_are_converted_only_for_times_and_sizes(topic):
     assert configs(topic) == {"retention.ms": "604800000", "segment.bytes": "10485760", "segment.ms": "5400000", "retention.bytes": "-1"}
     output("cluster", "config", "--set", "balancer.bytes.per.second=1GiB")
     assert result("cluster", "config", "--export")["balancer.bytes.per.second"] == str(1 << 30)
+    output("cluster", "config", "--set", "leader.replication.throttled.rate=10MiB")
+    assert result("cluster", "config", "--export")["leader.replication.throttled.rate"] == str(10 << 20)
     for setting, cause in [
         ("retention.ms=10MiB", "a duration"),
         ("retention.ms=1M", "a duration"),

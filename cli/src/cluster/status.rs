@@ -34,7 +34,10 @@ pub(super) async fn run(
     let health = ask_controllers(controllers, cluster).unwrap_or_else(|| own.clone());
     // Scripts wait for this command between two restarts, so it also fails on the brokers' warnings.
     let mut problems = [own.problems, own.warnings].concat();
-    let unknown = health.problems.iter().filter(|it| !problems.contains(it));
+    let unknown = health.problems.iter().filter(|found| {
+        let kind = found.split(':').next().unwrap_or(found);
+        !problems.iter().any(|own| own.contains(kind))
+    });
     problems.extend(Vec::from_iter(unknown.cloned()));
 
     let mut summary = Table::new(&[
@@ -68,11 +71,11 @@ pub(super) async fn run(
     let brokers = brokers_table(&view, &metadata, "live");
     let text = [health.text(), summary.text(), brokers.text(), voters.text()];
     let printed = format.print(&text.join("\n"), &object);
-    ensure!(
-        problems.is_empty(),
-        "the cluster is not healthy: {}",
-        problems.join("; ")
-    );
+    let conclusion = match health.is_well() {
+        true => "the cluster serves all partitions, but stop no broker now",
+        false => "the cluster is not healthy",
+    };
+    ensure!(problems.is_empty(), "{conclusion}: {}", problems.join("; "));
     printed
 }
 

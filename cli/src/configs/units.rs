@@ -24,9 +24,14 @@ pub(super) fn convert(name: &str, value: &str) -> Result<String, String> {
             ConfigType::Int | ConfigType::Long | ConfigType::Double
         )
     });
-    let is_size = [".bytes", ".bytes.per.second", ".buffer.size"]
-        .iter()
-        .any(|it| name.ends_with(it));
+    let is_size = [
+        ".bytes",
+        ".bytes.per.second",
+        ".buffer.size",
+        ".throttled.rate",
+    ]
+    .iter()
+    .any(|it| name.ends_with(it));
     let number = if !is_number || !has_unit(value) {
         return Ok(value.to_owned());
     } else if name.ends_with(".ms") {

@@ -59,9 +59,11 @@ impl Changes {
             self.expiry = value.map(parse_expiry).transpose()?;
             return Ok(());
         }
-        check_logger(name)?;
+        // Kafka's tools allow no colon in a name.
+        let name = name.replace('.', "::");
+        check_logger(&name)?;
         let level = value.map(parse_level).transpose()?;
-        self.levels.insert(name.to_owned(), level);
+        self.levels.insert(name, level);
         check_count(self.levels.len())
     }
 

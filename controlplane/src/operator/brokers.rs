@@ -5,11 +5,12 @@ use super::table::Table;
 use anyhow::{Context, bail};
 use control_api::balancing::BrokerState;
 use control_api::calls::{Status, UnregisterBroker};
-use control_api::client::ControlClient;
+use control_api::client::{ClientError, ControlClient};
 use control_api::cordon::is_cordoned;
 use control_api::ids::BrokerId;
 use control_api::image::{BrokerRecord, MetadataImage, PartitionRecord};
 use control_api::level::Level;
+use control_api::message::ControlError;
 use control_api::security::SecuritySummary;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -73,11 +74,16 @@ fn state(broker: &BrokerRecord) -> &'static str {
 
 /// Forgets a broker that is gone. Answers with what that leaves behind.
 pub async fn remove_broker(client: &ControlClient, id: BrokerId) -> anyhow::Result<String> {
-    if let Err(error) = client
+    let before = client.call(Status, ASK_TIME_MAX).await;
+    let was_registered = before.is_ok_and(|it| it.image.brokers.contains_key(&id));
+    match client
         .call(UnregisterBroker { broker: id }, ASK_TIME_MAX)
         .await
     {
-        bail!("cannot remove broker {id}: {error}");
+        Ok(_) => {}
+        // The client has repeated a request whose response was late.
+        Err(ClientError::Refused(ControlError::UnknownBroker)) if was_registered => {}
+        Err(error) => bail!("cannot remove broker {id}: {error}"),
     }
     let status = client.call(Status, ASK_TIME_MAX).await;
     let status =

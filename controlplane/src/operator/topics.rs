@@ -8,10 +8,28 @@ use control_api::client::ControlClient;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use process_support::printable::Printable;
-use serde_json::json;
+use serde_json::{Value, json};
+
+pub(super) fn list(image: &MetadataImage, form: Form) -> Answer {
+    let table = table(image);
+    let mut answer = print(&table, Form::Table);
+    if let Form::Json = form {
+        answer.text = format!("{:#}\n", rows_with_isr(&table));
+    }
+    answer
+}
+
+/// `in_sync` is the released name here, and `isr` the one in the other commands.
+fn rows_with_isr(table: &Table) -> Value {
+    let mut rows = table.json();
+    for row in rows.as_array_mut().into_iter().flatten() {
+        row["isr"] = row["in_sync"].clone();
+    }
+    rows
+}
 
 /// A row for each partition.
-pub(super) fn table(image: &MetadataImage) -> Table {
+fn table(image: &MetadataImage) -> Table {
     let mut table = Table::new(&[
         "topic",
         "id",
@@ -82,7 +100,7 @@ pub async fn describe_topic(
                 "id": topic.id.to_string(),
                 "configs": topic.configs,
                 "healthy": healthy,
-                "partitions": table.json(),
+                "partitions": rows_with_isr(&table),
             });
             format!("{described:#}\n")
         }

@@ -85,10 +85,11 @@ fn remedy(finding: &str) -> Option<&'static str> {
     let kind = kind.rsplit_once(" is ").map_or(kind, |(_, state)| state);
     Some(match kind {
         "unreachable" => "start that controller, or repair its network; stop no other controller",
-        _ if kind.starts_with("unavailable") => "start the stopped controllers",
-        "no majority" => "start the stopped controllers",
+        _ if kind.starts_with("unavailable") || kind == "no majority" => {
+            "start the stopped controllers; if they run, check this host's network"
+        }
         "diverged" if finding.contains("controllers") => {
-            "erase the controller that differs from the others, and add it again"
+            "back up the controllers, and report a bug"
         }
         "diverged" => "keep the follower's disk; choose which records to keep before you act",
         "behind" => "check that controller's disk and network, if this lasts",
