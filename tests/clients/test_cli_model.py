@@ -53,6 +53,7 @@ def test_every_command_has_the_same_verdict(top):
 
         status = output("status", *profile).decode()
         assert status.startswith("verdict: well\n") and "SNAPSHOT AGE" not in status
+        assert f"controllers at 127.0.0.1:{cluster.port + 3000}" in status
         assert "SNAPSHOT AGE" in output("status", "--verbose", *profile).decode()
 
         cluster.kill("broker", 2)

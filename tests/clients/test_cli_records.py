@@ -258,7 +258,7 @@ def test_a_share_consumer_releases_what_it_cannot_write(topic):
 def test_a_share_consumer_skips_markers_and_aborted_records(cluster, topic):
     queue(topic)
     output("group", "config", topic, "--set", "share.isolation.level=read_committed")
-    producer = Producer({"bootstrap.servers": cluster.bootstrap, "transactional.id": topic})
+    producer = Producer({"bootstrap.servers": cluster.bootstrap, "transactional.id": topic, "transaction.timeout.ms": 900_000})
     producer.init_transactions(SECONDS_MAX)
     for value, end in [("a", producer.commit_transaction), ("b", producer.abort_transaction), ("c", producer.commit_transaction)]:
         producer.begin_transaction()

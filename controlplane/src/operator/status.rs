@@ -25,7 +25,8 @@ pub struct ClusterStatus {
     balancer: balancer::Summary,
     store: Option<StoreSummary>,
     responding: usize,
-    asked: usize,
+    /// The addresses of the controllers.
+    asked: Vec<String>,
 }
 
 impl ClusterStatus {
@@ -84,7 +85,7 @@ impl ClusterStatus {
             balancer,
             store: StoreSummary::read(client, &answers).await,
             responding: answers.iter().filter(|(_, it)| it.is_ok()).count(),
-            asked: answers.len(),
+            asked: Vec::from_iter(answers.iter().map(|(address, _)| address.clone())),
         })
     }
 
@@ -165,8 +166,10 @@ impl ClusterStatus {
             self.newest.committed_offsets,
         );
         text += &format!(
-            "controllers: {} of {} respond\n",
-            self.responding, self.asked
+            "controllers at {}: {} of {} respond\n",
+            self.asked.join(","),
+            self.responding,
+            self.asked.len()
         );
         text.extend(self.store.as_ref().map(StoreSummary::text));
         text.extend(self.transactions.as_ref().map(transactions::to_text));
