@@ -59,5 +59,6 @@ def test_a_slow_host_that_had_the_active_controller_keeps_getting_the_metadata(s
     site.spawn("controller", slow, prefix=site.network.on(f"h{slow}"))
     output("topic", "create", "later", "-b", site.listen_address("broker", fast))
     index = site.metric("millrace_metadata_index", fast)
-    wait_until(lambda: "millrace_controller_topics 1" in (site.http("controller", slow, "/metrics") or ""), "the slow controller", every=0.5)
+    has_topic = "millrace_controller_topics 1"
+    wait_until(lambda: has_topic in (site.http("controller", slow, "/metrics") or ""), "the slow controller", every=0.5)
     wait_until(lambda: site.metric("millrace_metadata_index", slow) >= index, "the slow broker", every=0.5)
