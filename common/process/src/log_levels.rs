@@ -22,7 +22,8 @@ const OWN_CRATES: [&str; 6] = [
     "process_support",
     "ring",
 ];
-const AUDIT_LOGGER: &str = "control_api::audit";
+/// In any of these crates, the module of this name writes the audit log.
+const AUDIT_MODULE: &str = "audit";
 const LOGGERS_MAX: usize = 32;
 const NAME_BYTES_MAX: usize = 128;
 const EXPIRY_MAX: Duration = Duration::from_secs(365 * 86_400);
@@ -141,7 +142,7 @@ impl Levels {
         }
         // A lower level must not hide who has set it, or what they do next.
         if !self.overrides.is_empty() {
-            directives.push(format!("{AUDIT_LOGGER}=info"));
+            directives.extend(OWN_CRATES.map(|name| format!("{name}::{AUDIT_MODULE}=info")));
         }
         (self.reload)(EnvFilter::new(directives.join(",")));
     }
@@ -169,7 +170,7 @@ fn check_logger(name: &str) -> Result<(), String> {
             .bytes()
             .all(|it| it.is_ascii_alphanumeric() || b"_:".contains(&it));
     let is_own = OWN_CRATES.iter().any(|it| name.starts_with(it));
-    if name.starts_with(AUDIT_LOGGER) {
+    if name.split("::").nth(1) == Some(AUDIT_MODULE) {
         return Err("the audit log cannot be changed".to_owned());
     }
     match name == ROOT || is_path && is_own {

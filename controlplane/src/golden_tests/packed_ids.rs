@@ -3,7 +3,7 @@
 use super::transactions;
 use crate::command::{ExtraOffsetsCommand, OffsetsCommand};
 use crate::offsets::OffsetsState;
-use control_api::inspection::{DiskState, Inspected, Inspection, StateOwner};
+use control_api::inspection::{DiskState, Inspected, Inspection, LogLevel, StateOwner, StoreState};
 use control_api::level::Level;
 use control_api::transactions::record::{TransactionAction, TransactionChange};
 use control_api::transactions::{Producer, packing};
@@ -51,7 +51,19 @@ pub(super) fn prunings() -> Vec<ExtraOffsetsCommand> {
 }
 
 pub(super) fn inspections() -> Vec<Inspection> {
-    vec![Inspection::Disk, Inspection::Owners]
+    vec![
+        Inspection::Disk,
+        Inspection::Owners,
+        Inspection::LogLevels(log_levels()),
+        Inspection::Store,
+    ]
+}
+
+fn log_levels() -> Vec<LogLevel> {
+    vec![
+        LogLevel::new("root".to_owned(), Some("DEBUG".to_owned())),
+        LogLevel::new("controlplane".to_owned(), None),
+    ]
 }
 
 pub(super) fn inspected() -> Vec<Inspected> {
@@ -68,5 +80,14 @@ pub(super) fn inspected() -> Vec<Inspected> {
     owner.share_partitions = 4;
     owner.transactional_ids = 5;
     owner.reached_limit = Some("groups".to_owned());
-    vec![Inspected::Disk(disk), Inspected::Owners(vec![owner])]
+    let mut store = StoreState::default();
+    store.snapshot = 7;
+    store.tiered_partitions = 8;
+    store.tiered_bytes = 9;
+    vec![
+        Inspected::Disk(disk),
+        Inspected::Owners(vec![owner]),
+        Inspected::LogLevels(log_levels()),
+        Inspected::Store(store),
+    ]
 }
