@@ -39,6 +39,9 @@ class Cluster(Launcher):
             "--controllers", self.controllers, "--brokers", self.brokers, *options,
             seconds=RUN_SECONDS_MAX,
         )
+        # Tests read and damage these files, and a broker is ready before it first writes its own.
+        images = [self.data / f"broker-{number}" / "metadata.image" for number in range(1, self.brokers + 1)]
+        wait_until(lambda: all(image.exists() for image in images), "the stored metadata")
 
     def ignore_disk_use(self) -> None:
         """Lets the balancer move replicas however full this machine's disk is."""

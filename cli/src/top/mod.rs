@@ -94,7 +94,7 @@ fn show(
                 Event::Key(key) => view.press(key.code),
                 _ => {}
             },
-            Ok(Update::Brokers(sample)) => view.set_sample(sample),
+            Ok(Update::Brokers(sample)) => view.set_sample(*sample),
             Ok(Update::Controllers(status)) => view.set_status(status),
             Ok(Update::Owners(owners)) => view.set_owners(owners),
             Ok(Update::Health(health)) => view.set_health(health),

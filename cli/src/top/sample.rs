@@ -30,7 +30,7 @@ const CONTROLLER_TIME_MAX: Duration = Duration::from_secs(3);
 const VERDICT_PAUSE_MIN: Duration = Duration::from_secs(5);
 
 pub(super) enum Update {
-    Brokers(Result<Sample>),
+    Brokers(Box<Result<Sample>>),
     Controllers(Result<BalancerStatus>),
     Owners(Result<Vec<StateOwner>>),
     /// `None` if no controller responds.
@@ -71,7 +71,7 @@ pub(super) fn watch_brokers(
     shows_clients: &AtomicBool,
     updates: &SyncSender<Update>,
 ) {
-    let send = |sample| updates.send(Update::Brokers(sample)).is_ok();
+    let send = |sample| updates.send(Update::Brokers(Box::new(sample))).is_ok();
     loop {
         let watched = kafka_client::block_on(async {
             let (mut client, mut previous) = (brokers.connect().await?, None);
