@@ -180,7 +180,7 @@ impl Rules {
             Level(7) => &OF_LEVEL_7,
             Level(8) => &OF_LEVEL_8,
             Level(9) => &OF_LEVEL_9,
-            Level(10 | 11) => &OF_LEVEL_10,
+            Level(10..=12) => &OF_LEVEL_10,
             _ => &OF_LEVEL_1,
         }
     }

@@ -42,7 +42,7 @@ metadata:
   labels:
     app.kubernetes.io/component: broker
     app.kubernetes.io/name: millrace
-    app.kubernetes.io/version: 0.4.0
+    app.kubernetes.io/version: 0.5.0
 spec:
   serviceName: millrace-broker
   replicas: 3

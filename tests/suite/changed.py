@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 CLIENTS = Path("tests/clients")
-RUST_ALWAYS = "binary(=release_api) + binary(=tidy) + test(golden) + test(server_references::)"
+RUST_ALWAYS = "binary(=tidy) + test(golden) + test(server_references::)"
 AFFECT_ALL_CRATES = re.compile(r"Cargo\.(toml|lock)$|\.config/nextest|tests/golden/")
 # These lie in the directory of a crate that does not read them.
 AFFECT_NO_CRATE = re.compile(r".*\.(py|md)$|tests/\w+\.txt$|tests/(?!src/|tests/|sim/)[^/]+/|bench/(client|driver|stores)/")

@@ -4,7 +4,7 @@
 //! commands are applied. A program supports a range of them. The cluster is at one, which all of its controllers and brokers
 //! support; it is raised by a command and never lowered, so that until then every program can be replaced by the one before.
 //!
-//! Levels 1 to 10 are released and frozen. A new format, command or rule needs level 11.
+//! Levels 1 to 11 are released and frozen. A new format, command or rule needs level 12.
 
 use rkyv::{Archive, Deserialize, Serialize};
 use std::fmt;
@@ -31,12 +31,8 @@ pub struct Level(pub u16);
 impl Level {
     /// The first there was.
     pub const FIRST: Level = Level(1);
-    /// The newest that this program knows. The second one has UnregisterBroker, the third one in-sync sets that change, the fourth one
-    /// knows what became of brokers' disks, the fifth one keeps the members of consumer groups, the sixth one
-    /// settings of single groups and a default for `write.caching`; at the seventh one a replica that is taken out begins a leader epoch.
-    /// The eighth is [`Level::REPLICA_REPORTS`], the ninth [`Level::SECTIONS`], and the tenth [`Level::RESOURCE_LIMITS`].
-    /// The eleventh is [`Level::INCOMING_REPLICAS`].
-    pub const NEWEST: Level = Level(11);
+    /// The newest that this program knows. `docs/internals/formats.md` lists what each level adds.
+    pub const NEWEST: Level = Level(12);
     /// From here on brokers say which disk they have and what has failed on it, and replicas may be eligible that are not in sync.
     pub const DISKS: Level = Level(4);
     /// From here on a group's coordinator claims it before it acts, and the next one goes on with its members.
@@ -102,6 +98,8 @@ impl Level {
     pub const BACKUP: Level = Level(11);
     /// From here on a promotion stores each partition's cut, and a mirror may be altered or reversed.
     pub const HANDOVERS: Level = Level(11);
+    /// From here on the cluster has a common clock, and stores what its safe defaults need.
+    pub const SAFE_DEFAULTS: Level = Level(12);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);
 }
