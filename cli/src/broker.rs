@@ -1,5 +1,7 @@
 //! `millrace-broker`: runs a broker, checks a host, or tests a running cluster.
 
+use crate::confirm::Confirmation;
+use crate::output::counted;
 use crate::server_args::{MonitoringArgs, Server};
 use anyhow::{Context, ensure};
 use clap::{CommandFactory, Parser, Subcommand};
@@ -50,6 +52,8 @@ enum Command {
         /// Delete the listed partitions permanently
         #[arg(long)]
         delete: bool,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
 }
 
@@ -77,10 +81,14 @@ pub fn main() -> ExitCode {
             kafka_client::settings::Settings::install(command_config.as_deref(), "millrace-smoke")
                 .and_then(|_| bootstrap.0.iter().try_for_each(|it| smoke::run(it)))
         }
-        Some(Command::Strays { topic, delete }) => strays(
+        Some(Command::Strays {
+            topic,
+            delete,
+            confirmation,
+        }) => strays(
             command_line.settings.data.as_deref(),
             topic.as_deref(),
-            delete,
+            delete.then_some(confirmation),
         ),
         None => command_line.settings.resolve().and_then(|config| {
             dataplane::broker::run_with(config, &command_line.settings.upload_options()?)
@@ -92,12 +100,23 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn strays(data: Option<&Path>, topic: Option<&str>, delete: bool) -> anyhow::Result<()> {
+fn strays(
+    data: Option<&Path>,
+    topic: Option<&str>,
+    deletion: Option<Confirmation>,
+) -> anyhow::Result<()> {
     let data = data.context("--data is required")?;
     ensure!(data.is_dir(), "{} is not a directory", data.display());
     let mut strays = stray_files::list(data)
         .with_context(|| format!("cannot list stray/ in {}", data.display()))?;
     strays.retain(|stray| topic.is_none_or(|topic| stray.topic == topic));
+    let delete = deletion.is_some();
+    if let Some(confirmation) = deletion.filter(|_| !strays.is_empty()) {
+        let partitions = counted(strays.len() as u64, "stray partition");
+        let bytes: u64 = strays.iter().map(|it| it.bytes).sum();
+        let effect = format!("deletes {partitions} with {bytes} bytes of records");
+        confirmation.ask_on_terminal(&"this host", &effect)?;
+    }
     for stray in &strays {
         let directory = stray.directory.display();
         if delete {

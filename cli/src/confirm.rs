@@ -1,5 +1,6 @@
 //! Asks before a command does something that cannot be undone.
 
+use crate::output;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use process_support::printable::Printable;
@@ -14,6 +15,20 @@ pub(crate) struct Confirmation {
 }
 
 impl Confirmation {
+    /// Whether [`Confirmation::ask`] could succeed.
+    pub(crate) fn is_possible(self) -> bool {
+        self.yes || stdin().is_terminal()
+    }
+
+    /// For a command that scripts may run without `--yes`. If it does not ask, it states the effect.
+    pub(crate) fn ask_on_terminal(self, target: &dyn Display, effect: &str) -> Result<()> {
+        if !self.yes && stdin().is_terminal() {
+            return self.ask(target, effect);
+        }
+        output::note(&format!("this {effect}"));
+        Ok(())
+    }
+
     /// `effect` completes the sentence "On `target`, this ...".
     /// Without a terminal, only `--yes` confirms.
     pub(crate) fn ask(self, target: &dyn Display, effect: &str) -> Result<()> {

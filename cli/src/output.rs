@@ -35,6 +35,11 @@ pub(crate) fn shorten(text: String, width: usize) -> String {
     text.chars().take_while(fits).chain(['…']).collect()
 }
 
+/// A number and its noun, such as `1 record` or `2 records`.
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 /// How a command prints its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {

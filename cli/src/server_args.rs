@@ -13,7 +13,7 @@ use clap::{Arg, ArgAction, Args, Command, Id, Parser};
 use process_support::logging::LogFormat;
 use process_support::printable::Printable;
 use std::ffi::{OsStr, OsString};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// The flag for the settings of single listeners. Each of its values is a setting of its own.
@@ -86,6 +86,13 @@ impl Server {
         arguments.extend(merged_listener_config(&command, &arguments, &from_file));
         for FileSetting { flag, value, .. } in &from_file {
             arguments.insert(position, format!("--{flag}={value}").into());
+        }
+        if let Some(list) = directory_list(&command, &arguments) {
+            let message = format!(
+                "--data is the list `{list}`, but {}. If the comma is part of its name, create it first",
+                kafka_keys::ONE_DIRECTORY
+            );
+            return Err(self.fail(&message, LogFormat::Text));
         }
         let parsed = T::try_parse_from(arguments).map(|parsed| (parsed, Warnings(warnings)));
         parsed.map_err(|error| {
@@ -169,6 +176,20 @@ impl Server {
         }
         Ok(settings)
     }
+}
+
+/// The data directory, if it looks like a value of Kafka's `log.dirs`: it has a comma in the part
+/// that does not exist yet.
+fn directory_list(command: &Command, arguments: &[OsString]) -> Option<String> {
+    let matches = command.clone().try_get_matches_from(arguments).ok()?;
+    let mut levels = std::iter::successors(Some(&matches), |it| Some(it.subcommand()?.1));
+    let data = levels.find_map(|it| it.try_get_one::<PathBuf>("data").ok().flatten())?;
+    let has_comma = |path: &Path| {
+        path.file_name()
+            .is_some_and(|it| it.to_string_lossy().contains(','))
+    };
+    let mut missing = data.ancestors().take_while(|it| !it.exists());
+    missing.any(has_comma).then(|| data.display().to_string())
 }
 
 /// A last flag with the listener settings of the file, the variables and the flags, in that order. A later one replaces only the same key:

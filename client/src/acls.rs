@@ -1,18 +1,18 @@
 //! The requests that create, list and delete ACLs. Creating and deleting one ACL are idempotent.
 
 use crate::Client;
-use crate::error::check;
+use crate::error::{check, code_of, is_denied};
 use anyhow::{Context, Result};
 use control_api::security::acl::{
-    Acl, AclEntry, Operation, PatternType, Permission, ResourcePattern, ResourceType,
+    Acl, AclEntry, CLUSTER_NAME, Operation, PatternType, Permission, ResourcePattern, ResourceType,
 };
 use std::collections::BTreeSet;
-use wire::Array;
 use wire::messages::create_acls::{AclCreation, CreateAclsRequest};
 use wire::messages::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
 use wire::messages::describe_acls::{
     AclDescription, DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse,
 };
+use wire::{Array, ErrorCode};
 
 /// In a filter, the code that matches every value of a field.
 const ANY: i8 = 1;
@@ -30,6 +30,25 @@ impl Client {
         };
         let response = self.call_any(&request, decode);
         response.await.context("cannot list the ACLs")
+    }
+
+    /// Whether a broker enforces ACLs. This needs no permission, because only an authorizer denies.
+    pub async fn has_authorizer(&mut self) -> Result<bool> {
+        let request = DescribeAclsRequest {
+            resource_type_filter: ResourceType::Cluster.code(),
+            resource_name_filter: Some(CLUSTER_NAME),
+            pattern_type_filter: PatternType::Literal.code(),
+            principal_filter: None,
+            host_filter: None,
+            operation: ANY,
+            permission_type: ANY,
+        };
+        let response = self.call_any(&request, |it| check(it.error_code, it.error_message));
+        match response.await {
+            Err(error) if code_of(&error) == Some(ErrorCode::SecurityDisabled) => Ok(false),
+            Err(error) if !is_denied(&error) => Err(error),
+            _ => Ok(true),
+        }
     }
 
     /// One result for each ACL. An error that all of them share is the request's.

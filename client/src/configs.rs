@@ -43,12 +43,19 @@ pub struct Config {
     pub source: &'static str,
 }
 
+pub struct ParsedProperties {
+    pub values: BTreeMap<String, String>,
+    /// The keys that have several values in the text. The last one counts.
+    pub repeated: Vec<String>,
+}
+
 /// Reads configs in the syntax of `java.util.Properties`, as Kafka's tools do.
-pub fn parse_properties(text: &str) -> Result<BTreeMap<String, String>> {
-    Ok(Properties::parse(text.as_bytes())?
-        .values
-        .into_iter()
-        .collect())
+pub fn parse_properties(text: &str) -> Result<ParsedProperties> {
+    let properties = Properties::parse(text.as_bytes())?;
+    Ok(ParsedProperties {
+        values: properties.values.into_iter().collect(),
+        repeated: properties.replaced,
+    })
 }
 
 impl Client {

@@ -12,6 +12,8 @@ const VERBATIM_KEYS: [&str; 2] = ["sasl.username", "sasl.password"];
 #[derive(Default)]
 pub(crate) struct Properties {
     pub(crate) values: HashMap<String, String>,
+    /// The keys that a later line has given another value.
+    pub(crate) replaced: Vec<String>,
     /// The keys whose values were looked up.
     read: RefCell<HashSet<String>>,
 }
@@ -20,6 +22,7 @@ impl Properties {
     fn new(values: HashMap<String, String>) -> Self {
         Properties {
             values,
+            replaced: Vec::new(),
             read: RefCell::default(),
         }
     }
@@ -39,6 +42,7 @@ impl Properties {
             "it contains NUL bytes: save it as UTF-8"
         );
         let mut properties = HashMap::new();
+        let mut replaced = Vec::new();
         let mut lines = text.lines().map(str::trim_start).zip(1..);
         while let Some((line, number)) = lines.next() {
             if line.is_empty() || line.starts_with(['#', '!']) {
@@ -56,9 +60,17 @@ impl Properties {
                 value = unescape(&value)
                     .with_context(|| format!("line {number} has an invalid \\u escape"))?;
             }
-            properties.insert(key.to_owned(), value.trim().to_owned());
+            let earlier = properties.insert(key.to_owned(), value.trim().to_owned());
+            replaced.extend(
+                earlier
+                    .filter(|it| it != value.trim())
+                    .map(|_| key.to_owned()),
+            );
         }
-        Ok(Properties::new(properties))
+        Ok(Properties {
+            replaced,
+            ..Properties::new(properties)
+        })
     }
 
     /// Whether a key differs from `expected` by at most its case and two characters.

@@ -91,6 +91,7 @@ requests! {
     OffsetDelete 0: m::OffsetDeleteRequest<'_> => m::OffsetDeleteResponse<'a>;
     OffsetFetch 7: m::OffsetFetchRequest<'_> => m::OffsetFetchResponse<'a>;
     OffsetFetch 8: BatchedOffsetFetch<'_> => m::OffsetFetchResponse<'a>;
+    OffsetForLeaderEpoch 4: m::OffsetForLeaderEpochRequest<'_> => m::OffsetForLeaderEpochResponse<'a>;
     Produce 9: m::ProduceRequest<'_> => m::ProduceResponse<'a>;
     SaslAuthenticate 2: m::SaslAuthenticateRequest<'_> => m::SaslAuthenticateResponse<'a>;
     SaslHandshake 1: m::SaslHandshakeRequest<'_> => m::SaslHandshakeResponse<'a>;

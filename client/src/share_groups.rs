@@ -31,6 +31,15 @@ pub struct ShareOffset {
     pub lag: Option<i64>,
 }
 
+impl ShareOffset {
+    /// Whether it has finished some of the records after its start offset, but not all. A group that
+    /// continues at the start offset in another cluster would get those again.
+    pub fn is_partly_finished(&self, log: &std::ops::Range<i64>) -> bool {
+        let after_start = log.end.saturating_sub(self.start.max(log.start));
+        self.lag.is_some_and(|lag| 0 < lag && lag < after_start)
+    }
+}
+
 impl Client {
     /// `None` if there is neither a share group nor a Streams group of that name.
     pub(crate) async fn describe_share_or_streams_group(

@@ -7,6 +7,7 @@ import signal
 import subprocess
 import time
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
@@ -106,8 +107,8 @@ def test_the_spellings_of_rpk_and_kcat_are_accepted(cluster, topic):
     assert result("cluster", "health").keys() == result("cluster", "status").keys()
     output("topic", "produce", topic, "-K", r"\t", "-H", "from:a:b", stdin=b"key\tvalue\r\n")
     [record] = records(topic, "--num", 1, "-o", "oldest")
-    assert (record["key"], record["value"], record["headers"]) == ("key", "value\r", [{"key": "from", "value": "a:b"}])
-    assert output("topic", "consume", topic, "-e", "-K", r"\t") == b"key\tvalue\r\n"
+    assert (record["key"], record["value"], record["headers"]) == ("key", "value", [{"key": "from", "value": "a:b"}])
+    assert output("topic", "consume", topic, "-e", "-K", r"\t") == b"key\tvalue\n"
 
 
 def test_a_waiting_consumer_reads_partitions_that_are_added(topic):
@@ -239,26 +240,32 @@ def test_an_implausible_time_or_offset_is_refused_with_its_cause(cluster, topic)
     assert "cannot be negative" in error("group", "reset-offsets", topic, "--to-offset=-1")
 
 
-def test_consumers_of_a_group_share_the_partitions_and_leave_on_ctrl_c(topic):
+def test_consumers_of_a_group_share_the_partitions_and_leave_on_ctrl_c(topic, tmp_path):
     def produce(numbers):
         output("topic", "produce", topic, "-K", ":", stdin=lines(f"{number}:{number}" for number in numbers))
         wait_until(lambda: result("group", "describe", topic)["total_lag"] == 0, "the commits")
 
-    def interrupt(consumer):
+    def interrupt(consumer, file):
         consumer.send_signal(signal.SIGINT)
-        printed, said = consumer.communicate(timeout=SECONDS_MAX)
+        _, said = consumer.communicate(timeout=SECONDS_MAX)
         assert (consumer.returncode, said) == (0, b"")
-        return [int(line) for line in printed.split()]
+        return [int(line) for line in Path(file.name).read_bytes().split()]
 
     output("topic", "create", topic, "-p", 4)
-    with consuming(topic, "-g", topic) as first, consuming(topic, "-g", topic) as second:
+    # Files, because a record in a pipe is not committed before it is read.
+    with (
+        (tmp_path / "first").open("wb") as first_file,
+        (tmp_path / "second").open("wb") as second_file,
+        consuming(topic, "-g", topic, stdout=first_file) as first,
+        consuming(topic, "-g", topic, stdout=second_file) as second,
+    ):
         wait_until(lambda: shares(topic) == [2, 2], "both members")
         wait_until(lambda: all(row["lag"] == 0 for row in result("group", "describe", topic)["partitions"]), "the first commits")
         produce(range(100))
-        of_first = interrupt(first)
+        of_first = interrupt(first, first_file)
         assert len(shares(topic)) == 1
         produce(range(100, 200))
-        of_second = interrupt(second)
+        of_second = interrupt(second, second_file)
     assert 0 < len(of_first) < 100
     assert sorted(of_first + of_second) == list(range(200))
     assert result("group", "describe", topic)["state"] == "Empty"

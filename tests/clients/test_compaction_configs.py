@@ -74,7 +74,7 @@ def test_the_policy_of_a_live_topic_decides_what_is_rejected(bootstrap, cluster,
 def test_retention_applies_only_if_the_policy_includes_delete(bootstrap, topic):
     both = f"{topic}-both"
     for name, policy in [(topic, "compact"), (both, "compact,delete")]:
-        output("topic", "create", name, "-c", f"cleanup.policy={policy}", "-c", "retention.ms=1", "-c", "segment.ms=1")
+        output("topic", "create", name, "-c", f"cleanup.policy={policy}", "-c", "retention.ms=1ms", "-c", "segment.ms=1")
         for line in ["a=1", "b=2"]:
             produce(name, [line])
     wait_until(lambda: result("topic", "describe", both)["partitions"][0]["start_offset"] > 0, "retention", every=0.5)

@@ -76,6 +76,12 @@ def test_flags_variables_and_the_current_profile_come_first(start, tmp_path, mon
     assert b"still use the current profile other" in started.stderr
     assert topics() == ["other"]
     assert "--controllers" in error("status"), "the profile is not completed from the local cluster"
+    monkeypatch.chdir(tmp_path / "config")
+    output("profile", "create", "elsewhere", "-b", "127.0.0.1:9292")
+    output("topic", "create", "own", "--profile", "other")
+    output("topic", "delete", "own")
+    output("profile", "use", "elsewhere")
+    assert "`millrace dev` runs in this directory" in error("topic", "delete", "other")
     output("profile", "use")
     assert topics() == []
     assert topics("-b", other["bootstrap"]) == ["other"]
@@ -90,12 +96,15 @@ def test_the_default_address_keeps_its_meaning(start):
         assert f"another program listens on 127.0.0.1:9092; add --profile {local['profile']}" in error("status")
     default = start("default")
     assert topics() == ["default"]
+    assert f"--profile {default['profile']} or --profile {local['profile']}" in error("topic", "delete", "default")
     # Now its broker is like one that `millrace dev` did not start.
     parameters = Path(default["data"], "cluster.env")
     hidden = parameters.rename(parameters.with_name("hidden"))
     try:
         assert topics() == ["default"]
         assert "--controllers" in error("status")
+        assert "more than one cluster" in error("topic", "delete", "default")
+        assert "more than one cluster" in error("topic", "produce", "default", stdin=b"x")
     finally:
         hidden.rename(parameters)
 

@@ -12,6 +12,7 @@ from confluent_kafka import KafkaError, Producer
 from confluent_kafka.admin import AdminClient, NewPartitions
 
 from launcher import wait_until
+from mirror_sites import AUTHORIZER, Site
 from release_cluster import ReleaseCluster, current_programs
 from secure import ADMIN, SecureCluster, password_of
 
@@ -185,14 +186,17 @@ def test_records_expire_also_in_a_partition_that_was_empty(pair):
     pair.wait_for_stop("empty", "expired")
 
 
-def test_a_source_that_begins_to_compact_while_the_copy_lags_stops_it(pair):
-    pair.start("compacting", records=0)
-    pair.at_source("topic produce compacting --key deleted", "value\n")
-    pair.wait_for_copy("compacting")
-    pair.pause("compacting")
-    pair.delete_key_by_compaction("compacting")
-    succeeded(pair.mirror("resume compacting"))
-    pair.wait_for_stop("compacting", "tombstones_missed")
+@pytest.mark.parametrize(("before", "after"), [("delete", "compact"), ("compact", "compact"), ("delete", "delete")])
+def test_a_source_that_removes_a_tombstone_while_the_copy_lags_stops_it(pair, before, after):
+    name = f"{before}-{after}"
+    pair.start(name, records=0, options=f"--config cleanup.policy={before}")
+    pair.at_source(f"topic produce {name} --key deleted", "value\n")
+    pair.wait_for_copy(name)
+    pair.pause(name)
+    pair.delete_key_by_compaction(name)
+    pair.at_source(f"topic alter {name} --set cleanup.policy={after}")
+    succeeded(pair.mirror(f"resume {name}"))
+    pair.wait_for_stop(name, "tombstones_missed")
 
 
 def test_a_source_that_no_longer_compacts_is_copied_with_its_gaps(pair):
@@ -281,3 +285,18 @@ def test_a_source_that_cannot_be_used_leaves_no_mirror(pair):
     ]:
         assert reason in pair.mirror(f"create wrong {flags}").stderr
     assert pair.mirror("status").stdout == "there are no mirrors\n"
+
+
+def test_a_destination_that_allows_everyone_gets_records_only_under_an_acl(pair, tmp_path):
+    pair.at_source("topic create secrets -p 1")
+    pair.write("secrets", 3)
+    # The source's user has no permission on the cluster, so the mirror cannot list the ACLs.
+    pair.source.add_users("reader")
+    pair.at_source("acl create --allow-principal User:reader --operation read --operation describe-configs --topic secrets")
+    with Site(tmp_path / "open", **AUTHORIZER) as here:
+        flags = f"--source {pair.source.bootstrap} --source-config {pair.properties('reader')} --no-quotas"
+        assert "no ACL applies to them here" in here.refusal(f"mirror create main {flags}")
+        wait_until(lambda: here.status("main")["lag"] == 3, "the lag", every=0.3)
+        assert here.client.read("secrets") == []
+        here.do("acl create --allow-principal User:ANONYMOUS --operation read --topic secrets")
+        wait_until(lambda: len(here.client.read("secrets")) == 3, "the copy", every=0.3)

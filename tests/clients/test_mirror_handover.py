@@ -1,12 +1,15 @@
 """What a promotion hands over and what it refuses, and the routine events that a mirror must survive."""
 
 import contextlib
+import itertools
 import json
 import os
 import shutil
+import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import AcknowledgeType, KafkaError, Producer, ShareConsumer
 from confluent_kafka.admin import AclBindingFilter
 
 from launcher import SECONDS_MAX, wait_until
@@ -218,3 +221,85 @@ def test_check_names_what_it_leaves_out_and_inspects_the_destination(source, tmp
         assert all(word in checked for word in ("__state", "scratch", "authorizer", "version")), checked
         here.create("orders")
         assert any("orders" in line and "blocked" in line for line in here.refusal(check).splitlines())
+
+
+def produce_text(site, topic, text, *flags):
+    return site.execute("", "topic", "produce", topic, "--bootstrap", site.addresses, *flags, stdin=text)
+
+
+def test_a_rollback_keeps_deletions_and_leaves_no_acknowledged_record_behind(source, here):
+    source.create("customers", "-c cleanup.policy=compact")
+    source.client.produce("customers", [Record(key, b"address", partition=0) for key in (b"alice", b"bob")])
+    mirror(here, source, "orders")
+    here.do("mirror promote main")
+    here.do("mirror delete main")
+    here.do("cluster config --set log.cleaner.backoff.ms=100")
+    here.client.produce("customers", [Record(b"alice", None, partition=0)])
+    here.do("topic alter customers --set max.compaction.lag.ms=1 --set delete.retention.ms=0")
+    wait_until(lambda: [it.key for it in here.client.read("customers")] == [b"bob"], "the tombstone's removal", every=0.3)
+    here.do("topic trim orders --partition 0 --before 4 --yes")
+    rollback = f"mirror rollback --source {source.addresses} --bootstrap {here.addresses} --yes --topic .*"
+    assert "topic trim orders --partition 0 --before 4" in here.refusal(rollback)
+    source.do("topic trim orders --partition 0 --before 4 --yes")
+
+    acknowledged, errors = [], []
+    producer = Producer({**here.client.config, "acks": 1, "linger.ms": 0})
+
+    def note(error, message):
+        errors.append(error.code()) if error else acknowledged.append(message.value())
+
+    with ThreadPoolExecutor() as pool:
+        rolling_back = pool.submit(here.do, rollback)
+        for number in itertools.count():
+            producer.produce("orders", b"%d" % number, partition=1, on_delivery=note)
+            assert producer.flush(SECONDS_MAX) == 0
+            if rolling_back.done():
+                break
+    assert "1 tombstones" in rolling_back.result()
+    assert set(acknowledged) <= {it.value for it in source.client.read("orders")}
+    assert "rolled back" in produce_text(here, "orders", "late").stderr and set(errors) <= {KafkaError.POLICY_VIOLATION}
+    assert {it.key: it.value for it in source.client.read("customers")} == {b"alice": None, b"bob": b"address"}
+    assert "0 records and 0 tombstones" in here.do(rollback)
+    here.do(f"{rollback} --cancel")
+    fill(here, "orders", b"again")
+
+
+def test_saved_records_replay_as_they_were(source, here):
+    mirror(here, source, "orders")
+    here.do("mirror promote main --force --yes")
+    left = Record(b"bob", b"\xff", int(time.time()) * 1000, 2, [("trace", b"1")])
+    source.client.produce("orders", [left])
+    source.do(f"mirror reverse back --source {here.addresses} --bootstrap {source.addresses} --save-to {source.data / 'saved'} --yes")
+    [file] = (source.data / "saved").iterdir()
+    assert produce_text(here, "orders", file.read_text(), "-f", "json", "--keep", "partition,timestamp").returncode == 0
+    assert here.client.read("orders")[-1] == left
+    source.wait_for_copy(here.client, "orders")
+    assert "up to 11 records" in source.refusal("mirror delete back --delete-topics")
+
+
+def test_a_share_group_that_would_repeat_records_holds_up_the_promotion(source, here):
+    source.do("group config workers --set share.auto.offset.reset=earliest")
+    mirror(here, source, "jobs")
+    settings = {**source.client.config, "group.id": "workers", "share.acknowledgement.mode": "explicit"}
+    with contextlib.closing(ShareConsumer(settings)) as worker:
+        worker.subscribe(["jobs"])
+        for job in wait_until(lambda: worker.poll(0.2), "the jobs"):
+            worker.acknowledge(job, AcknowledgeType.ACCEPT if job.offset() else AcknowledgeType.RELEASE)
+        worker.commit_sync()
+    assert "would repeat records of jobs-0" in here.refusal("mirror promote main --timeout 6")
+
+
+def test_a_mirror_copies_nothing_that_it_would_open_to_everyone(tmp_path):
+    with Site(tmp_path / "source") as source, Site(tmp_path / "open") as here:
+        mirror(here, source, "salaries")
+        source.stop("broker", 1)
+        source.broker_flags = {"authorizer_class_name": "standard", "super_users": "User:ANONYMOUS"}
+        source.start_all()
+        fill(source, "salaries", b"secret")
+        source.create("later")
+        wait_until(lambda: "anybody could read" in here.attempt("mirror status main").stdout, "the problem", every=0.3)
+        assert "anybody could read" in here.refusal(f"mirror create second --source {source.addresses} --topic later")
+        assert "second" not in here.attempt("mirror status").stdout and "later" not in here.do("topic list")
+        assert len(here.client.read("salaries")) == 10
+        here.do("mirror alter main --acls false")
+        here.wait_for_copy(source.client, "salaries", "later")

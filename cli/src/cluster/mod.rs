@@ -54,7 +54,7 @@ pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {
                     broker.is_some() || !options.all,
                     "only a broker knows the defaults: add --broker"
                 );
-                configs::run(client, Resource::Broker(*broker), options, format).await
+                configs::run(client, cluster, Resource::Broker(*broker), options, format).await
             }
             Command::LogDirs(options) => log_dirs::run(client, options, format).await,
         },

@@ -1,11 +1,15 @@
 //! Shows or changes the configs of brokers, of a topic or of a group.
 
+mod consent;
+mod retention;
 mod transfer;
 mod units;
 
-pub(crate) use self::units::parse_config;
+pub(crate) use self::consent::{Consent, Doubts};
+pub(crate) use self::units::{Setting, parse_config};
+use crate::confirm::Confirmation;
 use crate::output::{self, Format};
-use crate::target::Access;
+use crate::target::{Access, Identity};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use config_tables::advice::{broker_warning, most_similar, topic_warning, why_not_dynamic};
@@ -17,11 +21,14 @@ use process_support::parse;
 use serde_json::json;
 use std::path::PathBuf;
 
+/// A key and its new value. Without a value, the key gets its default.
+type Change<'a> = (&'a str, Option<&'a str>);
+
 #[derive(Args)]
 pub(crate) struct ConfigOptions {
     /// Set a config; repeatable. Times and sizes take units, such as 7d and 10MiB. All changes apply together or not at all
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_config)]
-    set: Vec<(String, String)>,
+    set: Vec<Setting>,
     /// Restore the default of a config; repeatable
     #[arg(long, value_name = "KEY")]
     unset: Vec<String>,
@@ -37,6 +44,8 @@ pub(crate) struct ConfigOptions {
     /// Make the changes of --import
     #[arg(long, requires = "import")]
     execute: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
 }
 
 impl ConfigOptions {
@@ -47,6 +56,7 @@ impl ConfigOptions {
 
 pub(crate) async fn run(
     client: &mut Client,
+    cluster: &Identity,
     resource: Resource<'_>,
     options: &ConfigOptions,
     format: Format,
@@ -54,13 +64,15 @@ pub(crate) async fn run(
     if options.export {
         return transfer::export(client, resource, format).await;
     }
+    let consent = Consent {
+        confirmation: options.confirmation,
+        cluster,
+    };
     if let Some(file) = &options.import {
-        return transfer::import(client, resource, file, options.execute, format).await;
+        let consent = options.execute.then_some(consent);
+        return transfer::import(client, resource, file, consent, format).await;
     }
-    let set = options.set.iter();
-    let set = set.map(|(key, value)| (key.as_str(), Some(value.as_str())));
-    let unset = options.unset.iter().map(|key| (key.as_str(), None));
-    let changes: Vec<_> = set.chain(unset).collect();
+    let changes = changes(&options.set, &options.unset);
     if changes.is_empty() {
         let mut table = Table::new(&["config", "value", "source"]);
         let configs = client.configs(resource).await;
@@ -72,7 +84,14 @@ pub(crate) async fn run(
         return format.table(&table);
     }
     let were_set = which_are_set(client, resource, &options.unset).await?;
-    alter(client, resource, &changes, true).await?;
+    alter(
+        client,
+        resource,
+        &changes,
+        consent,
+        Doubts::of(&options.set),
+    )
+    .await?;
     let mut table = Table::new(&["config", "status"]);
     for (key, value) in changes {
         let status = match value {
@@ -83,6 +102,14 @@ pub(crate) async fn run(
         table.row([json!(key), json!(status)]);
     }
     format.table(&table)
+}
+
+pub(crate) fn changes<'a>(set: &'a [Setting], unset: &'a [String]) -> Vec<Change<'a>> {
+    let set = set
+        .iter()
+        .map(|it| (it.key.as_str(), Some(it.value.as_str())));
+    set.chain(unset.iter().map(|key| (key.as_str(), None)))
+        .collect()
 }
 
 /// The keys that an unset would change. Brokers accept the removal of any key, so this also
@@ -128,11 +155,28 @@ fn is_set_on(resource: Resource<'_>, config: &Config) -> bool {
     config.source == own
 }
 
-/// Without `execute`, the broker only validates the changes.
-async fn alter(
+/// Makes the changes. If they may delete records, it first validates them and asks.
+pub(crate) async fn alter(
     client: &mut Client,
     resource: Resource<'_>,
-    changes: &[(&str, Option<&str>)],
+    changes: &[Change<'_>],
+    consent: Consent<'_>,
+    doubts: Doubts,
+) -> Result<()> {
+    if changes.iter().any(|it| retention::decides_retention(it.0)) {
+        send(client, resource, changes, false).await?;
+        consent.obtain(client, resource, changes, doubts).await?;
+    }
+    send(client, resource, changes, true).await?;
+    warn_about(resource, changes);
+    Ok(())
+}
+
+/// Without `execute`, the broker only validates the changes.
+async fn send(
+    client: &mut Client,
+    resource: Resource<'_>,
+    changes: &[Change<'_>],
     execute: bool,
 ) -> Result<()> {
     let altered = match execute {
@@ -152,8 +196,15 @@ async fn alter(
         if is_invalid && !reasons.is_empty() {
             bail!("{}", reasons.join("; "));
         }
-        return Err(error.context("cannot change the configs"));
+        return Err(error.context(match resource {
+            Resource::Topic(name) => format!("cannot change the configs of topic {name}"),
+            Resource::Broker(_) | Resource::Group(_) => "cannot change the configs".to_owned(),
+        }));
     }
+    Ok(())
+}
+
+fn warn_about(resource: Resource<'_>, changes: &[Change<'_>]) {
     let warnings = changes.iter().filter_map(|&(key, value)| match resource {
         Resource::Broker(_) => broker_warning(key, value?),
         Resource::Topic(_) => topic_warning(key, value?),
@@ -162,5 +213,4 @@ async fn alter(
     for warning in warnings {
         output::warn(format!("millrace: warning: {warning}"));
     }
-    Ok(())
 }

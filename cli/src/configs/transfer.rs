@@ -1,6 +1,6 @@
 //! `--export` and `--import`: the configs that are set on one resource, as properties or JSON.
 
-use super::{alter, is_set_on, units};
+use super::{Consent, Doubts, Setting, alter, is_set_on, send, warn_about};
 use crate::input;
 use crate::output::{self, Format};
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -8,8 +8,10 @@ use controlplane::operator::Table;
 use kafka_client::Client;
 use kafka_client::configs::{Resource, parse_properties};
 use process_support::printable::Printable;
-use serde_json::{Map, Value, json};
+use serde::de::{Deserializer, MapAccess, Visitor};
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::path::Path;
 
 /// The cluster sets this itself, and nobody may change it.
@@ -18,6 +20,7 @@ const HEADER: &str = "# An import restores the default of each config that is no
 
 /// A sensitive config has no value: brokers never reveal it.
 type Values = BTreeMap<String, Option<String>>;
+type Settings = BTreeMap<String, Option<Setting>>;
 
 pub(super) async fn export(
     client: &mut Client,
@@ -33,15 +36,22 @@ pub(super) async fn export(
     format.print(&to_properties(&values), &json!(values))
 }
 
+/// Without `consent`, it only shows the plan.
 pub(super) async fn import(
     client: &mut Client,
     resource: Resource<'_>,
     file: &Path,
-    execute: bool,
+    consent: Option<Consent<'_>>,
     format: Format,
 ) -> Result<()> {
-    let wanted = input::parse_file(file, parse)?;
+    let settings = input::parse_file(file, parse)?;
+    let wanted = values_of(&settings);
     let current = current(client, resource).await?;
+    for (key, _) in wanted.iter().filter(|(_, value)| value.is_none()) {
+        output::note(&format!(
+            "`{key}` has no value in the file, so it stays as it is"
+        ));
+    }
     let changes = changes(&current, &wanted);
     let mut table = Table::new(&["config", "action", "old", "new"]);
     for &(key, new) in &changes {
@@ -53,13 +63,23 @@ pub(super) async fn import(
             json!(new),
         ]);
     }
-    if !changes.is_empty() {
-        alter(client, resource, &changes, execute).await?;
+    match consent {
+        _ if changes.is_empty() => {}
+        Some(consent) => {
+            let changed = changes.iter().filter_map(|it| settings.get(it.0)?.as_ref());
+            let mut doubts = Doubts::of(changed);
+            doubts.add_omissions(client, resource, &changes).await;
+            alter(client, resource, &changes, consent, doubts).await?;
+        }
+        None => {
+            send(client, resource, &changes, false).await?;
+            warn_about(resource, &changes);
+        }
     }
     format.table(&table)?;
     if changes.is_empty() {
         output::warn("the configs already match the file");
-    } else if !execute {
+    } else if consent.is_none() {
         output::warn("dry run: add --execute to make these changes");
     }
     Ok(())
@@ -105,37 +125,77 @@ fn to_properties(values: &Values) -> String {
     HEADER.to_owned() + &lines.collect::<String>()
 }
 
-fn parse(text: &str) -> Result<Values> {
+fn values_of(settings: &Settings) -> Values {
+    let values = settings.iter();
+    values
+        .map(|(key, it)| (key.clone(), it.as_ref().map(|it| it.value.clone())))
+        .collect()
+}
+
+fn parse(text: &str) -> Result<Settings> {
     // A failed export leaves an empty file, which must not reset every config.
     ensure!(
         !text.trim().is_empty(),
         "it is empty; to restore all defaults, import a file that has only a comment"
     );
-    let mut values = match text.trim_start().starts_with(['{', '[']) {
-        true => parse_json(text)?,
-        false => {
-            let properties = parse_properties(text)?.into_iter();
-            properties.map(|(key, value)| (key, Some(value))).collect()
-        }
+    let values = if text.trim_start().starts_with(['{', '[']) {
+        parse_json(text)?
+    } else {
+        let properties = parse_properties(text)?;
+        properties
+            .repeated
+            .iter()
+            .for_each(|key| note_repeated(key));
+        let values = properties.values.into_iter();
+        values.map(|(key, value)| (key, Some(value))).collect()
     };
-    for (key, value) in &mut values {
-        if let Some(value) = value {
-            *value = units::convert(key, value).map_err(|why| anyhow!("`{key}`: {why}"))?;
+    let settings = values.into_iter().map(|(key, value)| {
+        let setting = value.map(|it| Setting::new(&key, &it)).transpose();
+        let setting = setting.map_err(|why| anyhow!("`{key}`: {why}"))?;
+        Ok((key, setting))
+    });
+    settings.collect()
+}
+
+fn note_repeated(key: &str) {
+    output::note(&format!(
+        "warning: the file has several values for `{key}`; the last one counts"
+    ));
+}
+
+fn parse_json(text: &str) -> Result<Values> {
+    let mut json = serde_json::Deserializer::from_str(text);
+    let entries = json.deserialize_map(Entries);
+    let entries = entries.and_then(|it| json.end().map(|()| it));
+    let mut values = Values::new();
+    for (key, value) in entries.context("expected the JSON object of --export --json")? {
+        let value = match value {
+            Value::Null => None,
+            Value::String(text) => Some(text),
+            Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
+            Value::Array(_) | Value::Object(_) => bail!("`{key}` must be a string"),
+        };
+        if values.get(&key).is_some_and(|it| *it != value) {
+            note_repeated(&key);
         }
+        values.insert(key, value);
     }
     Ok(values)
 }
 
-fn parse_json(text: &str) -> Result<Values> {
-    let object: Map<String, Value> =
-        serde_json::from_str(text).context("expected the JSON object of --export --json")?;
-    let values = object.into_iter().map(|(key, value)| match value {
-        Value::Null => Ok((key, None)),
-        Value::String(text) => Ok((key, Some(text))),
-        Value::Bool(_) | Value::Number(_) => Ok((key, Some(value.to_string()))),
-        Value::Array(_) | Value::Object(_) => bail!("`{key}` must be a string"),
-    });
-    values.collect()
+/// Reads a JSON object without merging the entries of a repeated key.
+struct Entries;
+
+impl<'de> Visitor<'de> for Entries {
+    type Value = Vec<(String, Value)>;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        std::iter::from_fn(|| map.next_entry().transpose()).collect()
+    }
 }
 
 #[cfg(test)]
@@ -152,9 +212,9 @@ mod tests {
         let properties = to_properties(&current);
         assert!(!parse(&properties).unwrap().contains_key("ssl.key.password"));
         for text in [properties, json!(current).to_string()] {
-            assert_eq!(changes(&current, &parse(&text).unwrap()), []);
+            assert_eq!(changes(&current, &values_of(&parse(&text).unwrap())), []);
         }
-        let wanted = parse("ssl.key.password=new\nempty=").unwrap();
+        let wanted = values_of(&parse("ssl.key.password=new\nempty=").unwrap());
         let expected = [("a", None), ("ssl.key.password", Some("new"))];
         assert_eq!(changes(&current, &wanted), expected);
     }

@@ -3,11 +3,12 @@
 use super::admin::{check_target, client, form, on_runtime, show};
 use super::args::AskArgs;
 use super::mirror_check;
-use super::mirror_failback::{self, Clusters, ReverseOptions};
+use super::mirror_failback::{self, Clusters, ReverseOptions, RollbackOptions};
 use crate::client_options::BrokerOptions;
 use crate::confirm::Confirmation;
-use crate::target::{Access, Sources};
-use anyhow::{Context, Result};
+use crate::model::records::{RecordCount, name_all};
+use crate::target::{Access, Brokers, Identity, Sources};
+use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use control_api::mirror::{MirrorChange, MirrorDefinition, MirrorFilter};
 use controlplane::operator::Answer;
@@ -86,7 +87,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         confirmation: Confirmation,
     },
-    /// Append what promoted topics got since their cut to the cluster that they came from, and set their groups' offsets there
+    /// Make promoted topics read-only, append what they got since their cut to the cluster that they came from, and set their groups' offsets there
     Rollback {
         /// One or more brokers of the former source, separated by commas
         #[arg(long, required = true, value_name = "HOST:PORT", value_parser = parse_addresses)]
@@ -97,6 +98,8 @@ pub(crate) enum Command {
         /// Roll back the promoted topics whose whole name matches; repeatable
         #[arg(long, required = true, value_name = "REGEX")]
         topic: Vec<String>,
+        #[command(flatten)]
+        options: RollbackOptions,
         #[command(flatten)]
         brokers: BrokerOptions,
         /// Print JSON instead of text
@@ -129,6 +132,8 @@ pub(crate) enum Command {
         #[arg(long)]
         delete_topics: bool,
         #[command(flatten)]
+        brokers: BrokerOptions,
+        #[command(flatten)]
         confirmation: Confirmation,
     },
 }
@@ -158,7 +163,7 @@ pub(crate) struct SourceArgs {
     /// Copy the offsets of the groups whose whole name matches; repeatable [default: all]
     #[arg(long, value_name = "REGEX")]
     group: Vec<String>,
-    /// Do not copy ACLs
+    /// Do not copy ACLs, and copy the topics even if anybody can then read them here
     #[arg(long)]
     no_acls: bool,
     /// Do not copy quotas
@@ -187,7 +192,7 @@ pub(crate) struct Alterations {
     /// Copy the offsets of the groups whose whole name matches; repeatable
     #[arg(long, value_name = "REGEX")]
     group: Vec<String>,
-    /// Whether to copy ACLs
+    /// Whether to copy ACLs. With false, topics are copied even if anybody can then read them here
     #[arg(long, value_name = "BOOL")]
     acls: Option<bool>,
     /// Whether to copy quotas
@@ -302,6 +307,7 @@ pub(super) fn run(command: Command, sources: &Sources) -> Result<ExitCode> {
             source,
             source_config,
             topic,
+            options,
             brokers,
             json,
             confirmation,
@@ -324,7 +330,7 @@ pub(super) fn run(command: Command, sources: &Sources) -> Result<ExitCode> {
                 cluster_id: None,
                 source: &source.definition(None)?,
             };
-            mirror_failback::rollback(&clusters, form(json), |risk| {
+            mirror_failback::rollback(&clusters, &options, form(json), |risk| {
                 confirmation.ask(&cluster, risk)
             })
         }
@@ -405,28 +411,56 @@ pub(super) fn run(command: Command, sources: &Sources) -> Result<ExitCode> {
         Command::Delete {
             mut target,
             delete_topics,
+            brokers,
             confirmation,
         } => {
             let cluster = change(&mut target)?;
-            if delete_topics {
-                confirmation.ask(
-                    &cluster,
-                    &format!(
-                        "deletes the topics of mirror {} that are not promoted",
-                        target.name
-                    ),
-                )?;
-            }
-            apply(
-                target,
-                MirrorChange::Delete {
+            with_mirrors(target.ask, async |it| {
+                let name = &target.name;
+                if delete_topics {
+                    let effect = describe_deletion(&it, name, &brokers, &cluster).await?;
+                    confirmation.ask(&cluster, &effect)?;
+                }
+                let change = MirrorChange::Delete {
                     deletes_topics: delete_topics,
-                },
-                "deleted",
-            )
+                };
+                it.apply(name, change, "deleted").await
+            })
         }
     };
     answer.map(show)
+}
+
+/// Without `--bootstrap`, it counts the records at the addresses that the brokers have registered.
+async fn describe_deletion(
+    mirrors: &Mirrors<'_>,
+    name: &str,
+    options: &BrokerOptions,
+    cluster: &Identity,
+) -> Result<String> {
+    let status = mirrors.find(name).await?;
+    let copies = status.topics.iter().filter(|it| !it.record.is_promoted());
+    let topics = Vec::from_iter(copies.map(|it| it.name.as_str()));
+    let counting = async {
+        let mut brokers: Brokers = options.load()?;
+        if brokers.addresses.is_empty() {
+            brokers.addresses = mirrors.broker_addresses().await?;
+            ensure!(!brokers.addresses.is_empty(), "no broker is live");
+        }
+        kafka_client::block_on(async {
+            let mut client = brokers.connect().await?;
+            ensure!(
+                client.metadata(Some(&[])).await?.cluster_id == cluster.id,
+                "--bootstrap and --controllers name different clusters"
+            );
+            RecordCount::of_topics(&mut client, &topics).await
+        })
+    };
+    Ok(format!(
+        "deletes the copies of mirror {name} that are not promoted: {} with {}",
+        name_all("topic", &topics),
+        RecordCount::describe(counting.await)
+    ))
 }
 
 fn apply(target: Target, change: MirrorChange, done: &str) -> Result<Answer> {

@@ -140,10 +140,15 @@ async fn inspect(definition: &MirrorDefinition, destination: &Brokers) -> Result
         true => Some(client.acls().await.map(|it| it.len())),
         false => None,
     };
-    let has_acls = matches!(acls, Some(Ok(1..)));
+    let is_protected = client.has_authorizer().await.unwrap_or(true);
+    let if_open = is_protected.then_some(if definition.copies_acls {
+        Verdict::Blocked
+    } else {
+        Verdict::Copied
+    });
     findings.add_count("ACLs", "--no-acls", acls);
     if let Err(error) =
-        inspect_destination(destination, &metadata, &names, has_acls, &mut findings).await
+        inspect_destination(destination, &metadata, &names, if_open, &mut findings).await
     {
         findings.add(
             Verdict::NotCopied,
@@ -195,11 +200,12 @@ async fn inspect_version(client: &mut Client, findings: &mut Findings) -> Result
     Ok(())
 }
 
+/// `if_open` is the verdict on a destination without an authorizer, if the source has one.
 async fn inspect_destination(
     destination: &Brokers,
     source: &Metadata,
     names: &[&str],
-    has_acls: bool,
+    if_open: Option<Verdict>,
     findings: &mut Findings,
 ) -> Result<()> {
     ensure!(
@@ -229,15 +235,11 @@ async fn inspect_destination(
             findings.add(Verdict::Blocked, "destination", name, detail.to_owned());
         }
     }
-    if has_acls
-        && client
-            .acls()
-            .await
-            .is_err_and(|it| code_of(&it) == Some(ErrorCode::SecurityDisabled))
+    if let Some(verdict) = if_open
+        && !client.has_authorizer().await?
     {
-        let detail =
-            "it has no authorizer, so anybody could read the copies; turn one on, or add --no-acls";
-        findings.add(Verdict::Blocked, "destination", "*", detail.to_owned());
+        let detail = "it has no authorizer, so anybody could read the copies; turn one on, or allow that with --no-acls";
+        findings.add(verdict, "destination", "*", detail.to_owned());
     }
     findings.add(
         Verdict::Copied,

@@ -1,10 +1,12 @@
 //! The steps of `millrace mirror reverse` and `millrace mirror rollback`, which use both clusters.
 
 use super::mirror_check::connect_source;
-use super::mirror_reverse::{self, Pair};
-use super::mirror_rollback;
+use super::mirror_reverse::{self, Pair, cut_of};
+use super::mirror_rollback::{self, Plan, freeze};
+use crate::model::records::RecordCount;
 use crate::target::Brokers;
 use anyhow::{Context, Result, ensure};
+use clap::Args;
 use control_api::handover::{CLEARING_SEQUENCE, Reversal};
 use control_api::message::NewTopic;
 use control_api::mirror::{ImportedOffsets, MirrorChange, MirrorDefinition, NewMirroredTopic};
@@ -33,6 +35,16 @@ pub(super) struct ReverseOptions<'a> {
     pub(super) creation: MirrorChange,
     pub(super) save_to: Option<&'a Path>,
     pub(super) form: Form,
+}
+
+#[derive(Args)]
+pub(crate) struct RollbackOptions {
+    /// Let the former source keep the records and keys that were deleted here
+    #[arg(long)]
+    keep_deleted: bool,
+    /// Copy nothing, and make the topics writable here again
+    #[arg(long, conflicts_with = "keep_deleted")]
+    cancel: bool,
 }
 
 impl Clusters<'_> {
@@ -82,8 +94,15 @@ pub(super) async fn reverse(
         !pairs.is_empty(),
         "the source has no selected topic that was promoted from this cluster"
     );
+    if let Some(pair) = pairs.iter().find(|it| it.handover.is_rolled_back) {
+        anyhow::bail!(
+            "topic {} was rolled back to this cluster; leave it out with --exclude-topic",
+            pair.name
+        );
+    }
+    let records = clusters.connect(async |here, _| count_after_cuts(here, &pairs).await)?;
     confirm(&format!(
-        "makes {} topics read-only here, and replaces their group offsets and their records after the cut with the source's",
+        "makes {} topics read-only here, and replaces their group offsets and {records} after the cut with the source's",
         pairs.len()
     ))?;
     mirrors.create(name, options.creation).await?;
@@ -145,6 +164,23 @@ pub(super) async fn reverse(
     })
 }
 
+async fn count_after_cuts(client: &mut Client, pairs: &[Pair]) -> Result<RecordCount> {
+    let mut count = RecordCount::default();
+    let names = Vec::from_iter(pairs.iter().map(|it| it.name.as_str()));
+    let partitions = client.partitions(&names, &[]).await?;
+    let ranges = client.log_ranges(&partitions).await?;
+    for partition in &partitions {
+        match ranges.get(partition) {
+            Some(log) => {
+                let start = cut_of(pairs, partition).max(log.start).min(log.end);
+                count.records = count.records.saturating_add(log.end.abs_diff(start));
+            }
+            None => count.offline_partitions += 1,
+        }
+    }
+    Ok(count)
+}
+
 /// Saves what a topic will lose. It first waits until no leader takes records any more.
 async fn save(
     here: &mut Client,
@@ -155,13 +191,17 @@ async fn save(
     mirror_reverse::wait_until_frozen(here, pair).await?;
     let mut plans = mirror_reverse::plan(here, source, pair).await?;
     for _ in 0..SAVES_MAX {
-        let saved = mirror_reverse::save(here, pair, &plans, directory).await?;
+        let mut saved = mirror_reverse::save(here, pair, &plans, directory).await?;
         let again = mirror_reverse::plan(here, source, pair).await?;
         if again
             .iter()
             .zip(&plans)
             .all(|(new, old)| new.left_behind.end == old.left_behind.end)
         {
+            let published = saved
+                .file
+                .map(|it| mirror_reverse::publish(&it, &pair.name));
+            saved.file = published.transpose()?;
             return Ok((plans, saved));
         }
         plans = again;
@@ -191,6 +231,7 @@ fn step(pair: &Pair, step: Reversal) -> NewMirroredTopic {
 
 pub(super) fn rollback(
     clusters: &Clusters<'_>,
+    options: &RollbackOptions,
     form: Form,
     confirm: impl FnOnce(&str) -> Result<()>,
 ) -> Result<Answer> {
@@ -201,25 +242,50 @@ pub(super) fn rollback(
         !pairs.is_empty(),
         "no selected topic here was promoted from the source"
     );
+    let names = Vec::from_iter(pairs.iter().map(|it| it.name.as_str()));
+    if options.cancel {
+        confirm(&format!("makes {} topics writable here again", pairs.len()))?;
+        clusters.connect(async |here, _| freeze::cancel(here, &names).await)?;
+        let text = match form {
+            Form::Table => format!("writable again: {}\n", names.join(", ")),
+            Form::Json => format!("{:#}\n", json!({ "topics": names })),
+        };
+        return Ok(Answer {
+            text,
+            healthy: true,
+        });
+    }
+    // A rollback that is refused at this point leaves the topics writable.
+    let records = clusters.connect(async |here, former| {
+        Plan::make(here, former, &pairs, options.keep_deleted).await?;
+        count_after_cuts(here, &pairs).await
+    })?;
     confirm(&format!(
-        "appends records to {} topics at the source, and replaces their group offsets there",
+        "makes {} topics read-only here, appends {records} to them at the source, and replaces their group offsets there",
         pairs.len()
     ))?;
-    let totals =
-        clusters.connect(async |here, former| mirror_rollback::run(here, former, &pairs).await)?;
-    let names = Vec::from_iter(pairs.iter().map(|it| it.name.as_str()));
+    let totals = clusters.connect(async |here, former| {
+        freeze::freeze(here, &names).await?;
+        let plan = Plan::make(here, former, &pairs, options.keep_deleted).await?;
+        plan.run(here, former).await
+    });
+    let totals = totals.context(
+        "the rollback is not finished, and its topics may be read-only; run it again, or add --cancel",
+    )?;
     let text = match form {
         Form::Table => format!(
-            "{}rolled back {}: appended {} records, and set the offsets of {} groups\n",
+            "{}rolled back {}: appended {} records and {} tombstones of deleted keys, and set the offsets of {} groups\n",
             String::from_iter(totals.warnings.iter().map(|it| format!("warning: {it}\n"))),
             names.join(", "),
             totals.records,
+            totals.tombstones,
             totals.groups
         ),
         Form::Json => {
             let answer = json!({
                 "topics": names,
                 "records": totals.records,
+                "tombstones": totals.tombstones,
                 "groups": totals.groups,
                 "warnings": totals.warnings,
             });

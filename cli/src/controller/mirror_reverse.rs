@@ -2,6 +2,7 @@
 //! them, and saves the records that those never got.
 
 use super::mirror_records::{RecordReader, fetch};
+use crate::topic::record_json::encode_bytes;
 use anyhow::{Context, Result, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -15,7 +16,7 @@ use kafka_client::{Client, ErrorCode};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{BufWriter, Write};
+use std::io::{BufReader, BufWriter, Read, Write};
 use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -41,6 +42,13 @@ pub(super) struct PartitionPlan {
     pub(super) point: RewindPoint,
     /// The offsets here whose records the other cluster lacks.
     pub(super) left_behind: Range<i64>,
+}
+
+/// It is 0 for a partition that was added after the promotion.
+pub(super) fn cut_of(pairs: &[Pair], (name, number): &TopicPartition) -> i64 {
+    let pair = pairs.iter().find(|it| it.name == *name);
+    let cut = pair.and_then(|it| it.handover.cuts.get(&number.unsigned_abs()));
+    cut.map_or(0, |it| it.end)
 }
 
 /// `promoted` is the cluster that has the handovers, and `former` the one that they came from.
@@ -257,7 +265,7 @@ pub(super) struct Saved {
     pub(super) file: Option<PathBuf>,
 }
 
-/// Writes one line of JSON for each record, durably. It never replaces a file.
+/// Writes one line of JSON for each record. The file stays hidden until [`publish`].
 pub(super) async fn save(
     here: &mut Client,
     pair: &Pair,
@@ -282,7 +290,9 @@ pub(super) async fn save(
             };
             let encode = |bytes: &Option<Vec<u8>>| bytes.as_ref().map(|it| STANDARD.encode(it));
             let headers = record.headers.iter();
-            let headers = headers.map(|(key, value)| json!({ "key": key, "value": encode(value) }));
+            let headers = headers.map(
+                |(key, value)| json!({ "key": encode_bytes(Some(key)), "value": encode(value) }),
+            );
             let line = json!({
                 "topic": name,
                 "partition": number,
@@ -291,6 +301,7 @@ pub(super) async fn save(
                 "key": encode(&record.key),
                 "value": encode(&record.value),
                 "headers": Vec::from_iter(headers),
+                "encoding": "base64",
             });
             writeln!(file, "{line}").context("cannot save a record")?;
             records += 1;
@@ -303,7 +314,6 @@ pub(super) async fn save(
         });
     };
     let synced = file.flush().and_then(|()| file.get_ref().sync_all());
-    let synced = synced.and_then(|()| File::open(path.parent().unwrap_or(&path))?.sync_all());
     synced.with_context(|| format!("cannot write {}", path.display()))?;
     Ok(Saved {
         records,
@@ -311,13 +321,45 @@ pub(super) async fn save(
     })
 }
 
+/// Gives a saved file its name, durably. If an interrupted reversal has saved the same records, that
+/// file is used, so that a replay of the directory does not repeat them.
+pub(super) fn publish(hidden: &Path, topic: &str) -> Result<PathBuf> {
+    let directory = hidden.parent().context("the file has no directory")?;
+    let publishing = || {
+        for entry in std::fs::read_dir(directory)? {
+            let path = entry?.path();
+            if path.extension().is_some_and(|it| it == "jsonl") && are_equal(&path, hidden)? {
+                return std::fs::remove_file(hidden).map(|()| path);
+            }
+        }
+        let time = chrono::Utc::now().format("%Y%m%dT%H%M%S%.3fZ");
+        let path = directory.join(format!("{topic:.200}-{time}.jsonl"));
+        std::fs::rename(hidden, &path).map(|()| path)
+    };
+    let published = publishing().and_then(|path| File::open(directory)?.sync_all().map(|()| path));
+    published.with_context(|| format!("cannot save the records in {}", directory.display()))
+}
+
+fn are_equal(one: &Path, other: &Path) -> std::io::Result<bool> {
+    if one.metadata()?.len() != other.metadata()?.len() {
+        return Ok(false);
+    }
+    let bytes = |path| File::open(path).map(|it| BufReader::new(it).bytes());
+    for (one, other) in bytes(one)?.zip(bytes(other)?) {
+        if one? != other? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 fn create_file(directory: &Path, topic: &str) -> Result<(PathBuf, BufWriter<File>)> {
-    let time = chrono::Utc::now().format("%Y%m%dT%H%M%S%.3fZ");
-    let path = directory.join(format!("{topic:.200}-{time}.jsonl"));
+    let path = directory.join(format!(".{topic:.200}.partial"));
     let created = std::fs::create_dir_all(directory).and_then(|()| {
         File::options()
             .write(true)
-            .create_new(true)
+            .create(true)
+            .truncate(true)
             .mode(0o600)
             .open(&path)
     });

@@ -3,14 +3,19 @@
 //!
 //! It keeps no state. A second run compares what the first has written, and continues after it.
 
+mod deletions;
+pub(super) mod freeze;
+
 use super::mirror_records::{OwnedRecord, RecordReader};
-use super::mirror_reverse::Pair;
+use super::mirror_reverse::{Pair, cut_of};
 use anyhow::{Context, Result, bail, ensure};
+use config_tables::topic_config::TopicConfig;
 use kafka_client::Client;
 use kafka_client::error::check;
 use kafka_client::offsets::{LATEST, Offsets, TopicPartition};
-use kafka_client::share_groups::SHARE;
+use kafka_client::share_groups::{SHARE, ShareOffset};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use wire::{Array, BatchBuilder, Compression, Records};
 
@@ -18,17 +23,21 @@ use wire::{Array, BatchBuilder, Compression, Records};
 const BATCH_BYTES_MAX: usize = 256 << 10;
 const ACKS_ALL: i16 = -1;
 const TIMEOUT_MS: i32 = 20_000;
+const TOPICS_PER_REQUEST: usize = 100;
 
 #[derive(Default)]
 pub(super) struct Totals {
     pub(super) records: u64,
+    /// For the keys whose own tombstones compaction had removed.
+    pub(super) tombstones: u64,
     pub(super) groups: usize,
     pub(super) warnings: Vec<String>,
 }
 
 pub(super) struct Group {
     pub(super) name: String,
-    is_share_group: bool,
+    /// `None` unless it is a share group.
+    shares: Option<BTreeMap<TopicPartition, ShareOffset>>,
     pub(super) offsets: Offsets,
 }
 
@@ -41,138 +50,227 @@ struct Appender<'a> {
     batch_bytes_max: usize,
 }
 
-pub(super) async fn run(here: &mut Client, former: &mut Client, pairs: &[Pair]) -> Result<Totals> {
-    let names = Vec::from_iter(pairs.iter().map(|it| it.name.as_str()));
-    let partitions = here.partitions(&names, &[]).await?;
-    let ranges = here.log_ranges(&partitions).await?;
-    let stable_ends = here.last_stable_offsets(&partitions).await?;
-    let former_partitions = former.partitions(&names, &[]).await?;
-    let former_ends = former.offsets_at(&former_partitions, LATEST).await?;
-    let groups = read_groups(here, &names).await?;
-    for group in &groups {
-        here.require_no_members(&group.name)
+/// A rollback that both clusters permit as they are now.
+pub(super) struct Plan {
+    copies: Vec<PartitionCopy>,
+    groups: Vec<Group>,
+    warnings: Vec<String>,
+}
+
+impl Plan {
+    /// Changes nothing.
+    pub(super) async fn make(
+        here: &mut Client,
+        former: &mut Client,
+        pairs: &[Pair],
+        keeps_deleted: bool,
+    ) -> Result<Plan> {
+        let names = Vec::from_iter(pairs.iter().map(|it| it.name.as_str()));
+        let partitions = here.partitions(&names, &[]).await?;
+        let ranges = here.log_ranges(&partitions).await?;
+        let stable_ends = here.last_stable_offsets(&partitions).await?;
+        let former_partitions = former.partitions(&names, &[]).await?;
+        let former_ranges = former.log_ranges(&former_partitions).await?;
+        let configs = read_configs(here, &names).await?;
+        let former_configs = read_configs(former, &names).await?;
+        let groups = read_groups(here, &names).await?;
+        for group in &groups {
+            group.check_movable(here, former, &ranges).await?;
+        }
+        let mut copies = Vec::new();
+        let mut warnings = Vec::new();
+        for partition in partitions {
+            let (name, number) = &partition;
+            let log = ranges.get(&partition).cloned();
+            let log = log.with_context(|| format!("{name}-{number} has no leader"))?;
+            ensure!(
+                stable_ends.get(&partition) >= Some(&log.end),
+                "{name}-{number} has an open transaction"
+            );
+            let former_log = former_ranges.get(&partition).cloned().with_context(|| {
+                format!("{name}-{number} is missing in the former source, or has no leader there")
+            })?;
+            let cut = cut_of(pairs, &partition);
+            ensure!(
+                cut <= former_log.end,
+                "the former source has lost records of {name}-{number}"
+            );
+            if cut < log.start {
+                warnings.push(format!(
+                    "offsets {cut} to {} of {name}-{number} are deleted here, and are not rolled back",
+                    log.start - 1
+                ));
+            }
+            let both = configs.get(name).zip(former_configs.get(name));
+            let (config, former_config) = both.with_context(|| format!("topic {name} is gone"))?;
+            let is_compacted_here = config.compaction.is_some();
+            let is_keyed = is_compacted_here || former_config.compaction.is_some();
+            let has_changed = cut < log.end || former_log.start < log.start;
+            let copy = PartitionCopy {
+                partition,
+                cut,
+                log,
+                former_log,
+                batch_bytes_max: BATCH_BYTES_MAX.min(former_config.max_message_bytes as usize / 2),
+                is_compacted_here,
+                compares_keys: is_keyed && has_changed && !keeps_deleted,
+            };
+            copy.verify(here, former).await?;
+            if !keeps_deleted && !is_compacted_here {
+                deletions::check_trimmed(&copy, former, former_config.retention_ms).await?;
+            }
+            copies.push(copy);
+        }
+        Ok(Plan {
+            copies,
+            groups,
+            warnings,
+        })
+    }
+
+    /// The topics must have been read-only since before the plan was made.
+    pub(super) async fn run(self, here: &mut Client, former: &mut Client) -> Result<Totals> {
+        let mut totals = Totals {
+            warnings: self.warnings,
+            ..Totals::default()
+        };
+        let mut translated = BTreeMap::new();
+        for copy in &self.copies {
+            let groups = self.groups.iter();
+            let wanted = groups.filter_map(|it| it.offsets.get(&copy.partition).copied());
+            let offsets = copy
+                .run(here, former, wanted.collect(), &mut totals)
+                .await?;
+            translated.insert(&copy.partition, offsets);
+        }
+        let partitions = Vec::from_iter(self.copies.iter().map(|it| it.partition.clone()));
+        let ends = here.offsets_at(&partitions, LATEST).await?;
+        let mut copies = self.copies.iter();
+        if let Some(copy) = copies.find(|it| ends.get(&it.partition) != Some(&it.log.end)) {
+            bail!("topic {} has changed here meanwhile", copy.partition.0);
+        }
+        for group in &self.groups {
+            let offsets = group.offsets.iter().filter_map(|(partition, offset)| {
+                Some((partition.clone(), *translated.get(partition)?.get(offset)?))
+            });
+            let offsets = Offsets::from_iter(offsets);
+            match group.shares {
+                Some(_) => former.reset_share_offsets(&group.name, &offsets).await?,
+                None => former.commit(&group.name, None, &offsets).await?,
+            }
+            totals.groups += 1;
+        }
+        Ok(totals)
+    }
+}
+
+impl Group {
+    async fn check_movable(
+        &self,
+        here: &mut Client,
+        former: &mut Client,
+        logs: &BTreeMap<TopicPartition, Range<i64>>,
+    ) -> Result<()> {
+        let name = &self.name;
+        here.require_no_members(name)
             .await
             .context("in this cluster")?;
         former
-            .require_no_members(&group.name)
+            .require_no_members(name)
             .await
             .context("in the former source")?;
-    }
-    let mut totals = Totals::default();
-    let batch_limits = former
-        .topic_config_values(&names, "max.message.bytes")
-        .await?;
-    let mut copies = Vec::new();
-    for partition in &partitions {
-        let (name, number) = partition;
-        let log = ranges.get(partition);
-        let log = log.with_context(|| format!("{name}-{number} has no leader"))?;
-        ensure!(
-            stable_ends.get(partition) == Some(&log.end),
-            "{name}-{number} has an open transaction"
-        );
-        let former_end = *former_ends.get(partition).with_context(|| {
-            format!("{name}-{number} is missing in the former source, or has no leader there")
-        })?;
-        let pair = pairs.iter().find(|it| it.name == *name);
-        let cut = pair.and_then(|it| it.handover.cuts.get(&number.unsigned_abs()));
-        let cut = cut.map_or(0, |it| it.end);
-        ensure!(
-            cut <= former_end,
-            "the former source has lost records of {name}-{number}"
-        );
-        if cut < log.start {
-            totals.warnings.push(format!(
-                "offsets {cut} to {} of {name}-{number} are deleted here, and are not rolled back",
-                log.start - 1
-            ));
+        for (partition, offset) in self.shares.iter().flatten() {
+            let (topic, number) = partition;
+            ensure!(
+                !logs
+                    .get(partition)
+                    .is_some_and(|log| offset.is_partly_finished(log)),
+                "share group {name} would repeat records of {topic}-{number}, because only its start \
+                 offset moves; let it finish that partition, or reset its offsets"
+            );
         }
-        let batch_limit = batch_limits
-            .get(name)
-            .and_then(|it| it.parse::<usize>().ok());
-        let copy = PartitionCopy {
-            partition,
-            cut,
-            offsets: log.start.max(cut)..log.end,
-            former_end,
-            batch_bytes_max: batch_limit.map_or(BATCH_BYTES_MAX, |it| BATCH_BYTES_MAX.min(it / 2)),
-        };
-        copy.verify(here, former).await?;
-        copies.push(copy);
+        Ok(())
     }
-    for (name, policy) in here.topic_config_values(&names, "cleanup.policy").await? {
-        totals.warnings.extend(policy.contains("compact").then(|| format!("topic {name} is compacted, so deletions older than its delete.retention.ms may not be rolled back")));
-    }
-    let mut translated = BTreeMap::new();
-    for copy in copies {
-        let partition = copy.partition;
-        let wanted = groups
-            .iter()
-            .filter_map(|it| it.offsets.get(partition).copied());
-        let (appended, offsets) = copy.run(here, former, wanted.collect()).await?;
-        totals.records += appended;
-        translated.insert(partition, offsets);
-    }
-    let ends = here.offsets_at(&partitions, LATEST).await?;
-    if let Some(((name, _), _)) = ranges
-        .iter()
-        .find(|(key, log)| ends.get(*key) != Some(&log.end))
-    {
-        bail!(
-            "topic {name} is still being written here; stop its producers, and run the command again"
-        );
-    }
-    for group in groups {
-        let offsets = group.offsets.iter().filter_map(|(partition, offset)| {
-            Some((partition.clone(), *translated.get(partition)?.get(offset)?))
-        });
-        let offsets = Offsets::from_iter(offsets);
-        match group.is_share_group {
-            true => former.reset_share_offsets(&group.name, &offsets).await?,
-            false => former.commit(&group.name, None, &offsets).await?,
+}
+
+async fn read_configs(
+    client: &mut Client,
+    topics: &[&str],
+) -> Result<BTreeMap<String, TopicConfig>> {
+    let mut resolved = BTreeMap::new();
+    for topics in topics.chunks(TOPICS_PER_REQUEST) {
+        for (name, configs) in client.topic_configs(topics).await? {
+            let configs = configs.with_context(|| format!("cannot read the configs of {name}"))?;
+            let values = configs
+                .into_iter()
+                .filter_map(|it| Some((it.name, it.value?)));
+            resolved.insert(
+                name,
+                TopicConfig::resolve(&values.collect(), &BTreeMap::new()),
+            );
         }
-        totals.groups += 1;
     }
-    Ok(totals)
+    Ok(resolved)
 }
 
 /// The groups that have offsets in these topics, with only those.
 pub(super) async fn read_groups(client: &mut Client, topics: &[&str]) -> Result<Vec<Group>> {
     let mut groups = Vec::new();
     for (name, listed) in client.list_groups().await? {
-        let is_share_group = listed.kind.eq_ignore_ascii_case(SHARE);
-        let mut offsets = match is_share_group {
-            true => {
-                let starts = client.share_offsets(&name).await?.into_iter();
-                starts.map(|(key, it)| (key, it.start)).collect()
-            }
-            false => client.committed(&name).await?,
+        let mut shares = None;
+        let mut offsets = if listed.kind.eq_ignore_ascii_case(SHARE) {
+            let starts = shares.insert(client.share_offsets(&name).await?).iter();
+            starts.map(|(key, it)| (key.clone(), it.start)).collect()
+        } else {
+            client.committed(&name).await?
         };
         offsets.retain(|(topic, _), _| topics.contains(&topic.as_str()));
         groups.extend((!offsets.is_empty()).then_some(Group {
             name,
-            is_share_group,
+            shares,
             offsets,
         }));
     }
     Ok(groups)
 }
 
-struct PartitionCopy<'a> {
-    partition: &'a TopicPartition,
+struct PartitionCopy {
+    partition: TopicPartition,
     cut: i64,
-    offsets: std::ops::Range<i64>,
-    former_end: i64,
+    log: Range<i64>,
+    former_log: Range<i64>,
     batch_bytes_max: usize,
+    is_compacted_here: bool,
+    compares_keys: bool,
 }
 
-impl PartitionCopy<'_> {
+/// The next record in the former source that is a copy, or claims to be one.
+async fn next_copy(
+    written: &mut RecordReader<'_>,
+    former: &mut Client,
+) -> Result<Option<OwnedRecord>> {
+    loop {
+        match written.next(former).await? {
+            Some(record) if deletions::is_added_tombstone(&record) => {}
+            record => return Ok(record),
+        }
+    }
+}
+
+impl PartitionCopy {
+    /// The records after the cut here, and those in the former source.
+    fn readers(&self) -> (RecordReader<'_>, RecordReader<'_>) {
+        (
+            RecordReader::new(&self.partition, self.log.start.max(self.cut)..self.log.end),
+            RecordReader::new(&self.partition, self.cut..self.former_log.end),
+        )
+    }
+
     /// Fails unless what the former source has after the cut is the start of what it is to get.
     async fn verify(&self, here: &mut Client, former: &mut Client) -> Result<()> {
-        let (name, number) = self.partition;
-        let mut own = RecordReader::new(self.partition, self.offsets.clone());
-        let mut written = RecordReader::new(self.partition, self.cut..self.former_end);
-        while let Some(found) = written.next(former).await? {
+        let (name, number) = &self.partition;
+        let (mut own, mut written) = self.readers();
+        while let Some(found) = next_copy(&mut written, former).await? {
             // The former source may set its own timestamps.
             let is_same = |it: OwnedRecord| {
                 found.key == it.key && found.value == it.value && found.headers == it.headers
@@ -186,18 +284,19 @@ impl PartitionCopy<'_> {
         Ok(())
     }
 
-    /// Returns how many records it has appended, and the former source's offset for each of `wanted`.
+    /// Returns the former source's offset for each of `wanted`.
     async fn run(
-        self,
+        &self,
         here: &mut Client,
         former: &mut Client,
         mut wanted: BTreeSet<i64>,
-    ) -> Result<(u64, BTreeMap<i64, i64>)> {
-        let mut own = RecordReader::new(self.partition, self.offsets.clone());
-        let mut written = RecordReader::new(self.partition, self.cut..self.former_end);
+        totals: &mut Totals,
+    ) -> Result<BTreeMap<i64, i64>> {
+        let (mut own, mut written) = self.readers();
+        let mut copies_end = self.cut;
         let mut appender = Appender {
-            partition: self.partition,
-            next_offset: self.former_end,
+            partition: &self.partition,
+            next_offset: self.former_log.end,
             pending: Vec::new(),
             pending_bytes: 0,
             batch_bytes_max: self.batch_bytes_max,
@@ -208,19 +307,23 @@ impl PartitionCopy<'_> {
         };
         while let Some(record) = own.next(here).await? {
             let later = wanted.split_off(&(record.offset + 1));
-            let target = match written.next(former).await? {
+            let target = match next_copy(&mut written, former).await? {
                 Some(found) => found.offset,
                 None => appender.push(former, record).await?,
             };
+            copies_end = target + 1;
             std::mem::replace(&mut wanted, later)
                 .into_iter()
                 .for_each(|it| place(it, target));
         }
         appender.flush(former).await?;
-        wanted
-            .into_iter()
-            .for_each(|it| place(it, appender.next_offset));
-        Ok((appender.next_offset.abs_diff(self.former_end), translated))
+        wanted.into_iter().for_each(|it| place(it, copies_end));
+        totals.records += appender.next_offset.abs_diff(self.former_log.end);
+        if self.compares_keys {
+            totals.tombstones +=
+                deletions::delete_missing_keys(self, here, former, &mut appender).await?;
+        }
+        Ok(translated)
     }
 }
 
@@ -251,9 +354,9 @@ impl Appender<'_> {
             let headers = record
                 .headers
                 .iter()
-                .map(|(key, value)| (key.as_str(), value.as_deref()));
+                .map(|(key, value)| (key.as_slice(), value.as_deref()));
             let headers = Vec::from_iter(headers);
-            builder.record(
+            builder.record_with_headers(
                 record.timestamp,
                 record.key.as_deref(),
                 record.value.as_deref(),

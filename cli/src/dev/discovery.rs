@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 pub(crate) struct Running {
     /// The path of its profile.
     pub(crate) profile: String,
+    pub(crate) data: PathBuf,
     pub(crate) is_temporary: bool,
     /// The ports of 127.0.0.1 on which its running brokers accept clients.
     pub(crate) ports: Vec<u16>,
@@ -64,6 +65,7 @@ fn describe(cluster: &Cluster) -> Option<Running> {
     let brokers = cluster.members_of(Kind::Broker).into_iter().filter(accepts);
     Some(Running {
         profile: cluster.profile_file().to_str()?.to_owned(),
+        data: cluster.data.clone(),
         is_temporary: cluster.temporary,
         ports: brokers.map(|it| cluster.listen_port(it)).collect(),
     })

@@ -1,13 +1,26 @@
 //! `millrace group delete` and `reset-offsets`.
 
 use super::offsets::{GroupOffsets, clamp};
-use crate::output::{self, Format};
+use crate::confirm::Confirmation;
+use crate::model::lag::Progress;
+use crate::model::records::name_all;
+use crate::output::{self, Format, counted};
+use crate::target::Identity;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, value_parser};
 use controlplane::operator::{Table, Target, TargetArgs, format_time};
 use kafka_client::Client;
 use kafka_client::offsets::Offsets;
 use serde_json::json;
+
+#[derive(Args)]
+pub(super) struct Delete {
+    /// The groups to delete
+    #[arg(required = true, value_name = "GROUP")]
+    groups: Vec<String>,
+    #[command(flatten)]
+    confirmation: Confirmation,
+}
 
 #[derive(Args)]
 pub(super) struct Reset {
@@ -29,7 +42,19 @@ pub(super) struct Reset {
     pub(super) execute: bool,
 }
 
-pub(super) async fn delete(client: &mut Client, groups: &[String], format: Format) -> Result<()> {
+pub(super) async fn delete(
+    client: &mut Client,
+    cluster: &Identity,
+    options: &Delete,
+    format: Format,
+) -> Result<()> {
+    let groups = &options.groups;
+    let offsets = match count_offsets(client, groups).await {
+        Ok(count) => counted(count, "offset"),
+        Err(error) => format!("an unknown number of offsets ({error:#})"),
+    };
+    let effect = format!("deletes {} with {offsets}", name_all("group", groups));
+    options.confirmation.ask_on_terminal(cluster, &effect)?;
     let mut table = Table::new(&["group", "status"]);
     let mut failures = Vec::new();
     for group in groups {
@@ -39,6 +64,17 @@ pub(super) async fn delete(client: &mut Client, groups: &[String], format: Forma
         }
     }
     format.outcomes(&table, &failures)
+}
+
+async fn count_offsets(client: &mut Client, groups: &[String]) -> Result<u64> {
+    let mut count = 0;
+    for group in groups {
+        if let Some(described) = client.describe_group(group).await? {
+            let progress = Progress::read(client, group, described.kind).await?;
+            count += progress.partitions().count() as u64;
+        }
+    }
+    Ok(count)
 }
 
 pub(super) async fn reset(client: &mut Client, options: &Reset, format: Format) -> Result<()> {

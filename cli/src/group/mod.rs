@@ -30,11 +30,7 @@ enum Command {
         group: String,
     },
     /// Delete groups that have no members, and their committed offsets
-    Delete {
-        /// The groups to delete
-        #[arg(required = true, value_name = "GROUP")]
-        groups: Vec<String>,
-    },
+    Delete(change::Delete),
     /// Reset the committed offsets, or the start offsets of a share group, if the group has no members. Without --execute, only show the new offsets
     ResetOffsets(change::Reset),
     /// Print a group's offsets as `TOPIC PARTITION OFFSET` lines, for `group import`
@@ -59,20 +55,26 @@ pub(crate) fn run(arguments: Arguments, sources: &Sources) -> anyhow::Result<()>
         Command::List | Command::Describe { .. } | Command::Export(_) => Access::Read,
         Command::Import(options) => Access::change_if(options.execute),
         Command::DeleteOffsets(options) => Access::change_if(options.execute),
-        Command::Delete { .. } => Access::Change,
+        Command::Delete(_) => Access::Change,
         Command::ResetOffsets(options) => Access::change_if(options.execute),
         Command::Config { options, .. } => options.access(),
     };
-    client.run(sources, access, async |client, _, format| match &command {
-        Command::List => inspect::list(client, format).await,
-        Command::Describe { group } => inspect::describe(client, group, format).await,
-        Command::Delete { groups } => change::delete(client, groups, format).await,
-        Command::Config { group, options } => {
-            configs::run(client, Resource::Group(group), options, format).await
-        }
-        Command::Export(options) => offsets::export(client, options, format).await,
-        Command::Import(options) => offsets::import(client, options, format).await,
-        Command::DeleteOffsets(options) => offsets::delete(client, options, format).await,
-        Command::ResetOffsets(options) => change::reset(client, options, format).await,
-    })
+    client.run(
+        sources,
+        access,
+        async |client, cluster, format| match &command {
+            Command::List => inspect::list(client, format).await,
+            Command::Describe { group } => inspect::describe(client, group, format).await,
+            Command::Delete(options) => change::delete(client, cluster, options, format).await,
+            Command::Config { group, options } => {
+                configs::run(client, cluster, Resource::Group(group), options, format).await
+            }
+            Command::Export(options) => offsets::export(client, options, format).await,
+            Command::Import(options) => offsets::import(client, options, format).await,
+            Command::DeleteOffsets(options) => {
+                offsets::delete(client, cluster, options, format).await
+            }
+            Command::ResetOffsets(options) => change::reset(client, options, format).await,
+        },
+    )
 }

@@ -1,8 +1,10 @@
 //! `millrace group export`, `import` and `delete-offsets`, and what they share with a reset.
 
 use super::offsets_file;
+use crate::confirm::Confirmation;
 use crate::input;
 use crate::output::{self, Format};
+use crate::target::Identity;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, value_parser};
 use controlplane::operator::Table;
@@ -51,6 +53,8 @@ pub(super) struct DeleteOffsets {
     /// Delete the offsets
     #[arg(long)]
     pub(super) execute: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
 }
 
 /// The committed offsets of a group, or the start offsets of a share group.
@@ -197,6 +201,7 @@ pub(super) async fn import(client: &mut Client, options: &Import, format: Format
 
 pub(super) async fn delete(
     client: &mut Client,
+    cluster: &Identity,
     options: &DeleteOffsets,
     format: Format,
 ) -> Result<()> {
@@ -206,6 +211,11 @@ pub(super) async fn delete(
         !found.is_share || options.partition.is_empty(),
         "a share group's offsets can be deleted only for whole topics"
     );
+    if options.execute {
+        let offsets = output::counted(found.offsets.len() as u64, "offset");
+        let effect = format!("deletes {offsets} of group {group}");
+        options.confirmation.ask_on_terminal(cluster, &effect)?;
+    }
     let mut table = Table::new(&["topic", "partition", "committed"]);
     let mut failures = Vec::new();
     for topic in BTreeSet::from_iter(&options.topic) {

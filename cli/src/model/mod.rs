@@ -2,4 +2,5 @@
 
 pub(crate) mod health;
 pub(crate) mod lag;
+pub(crate) mod records;
 pub(crate) mod size;

@@ -29,7 +29,10 @@ pub(super) fn read<'a>(
         let of_listener = key.strip_prefix(LISTENER_PREFIX);
         let flag = of_listener.map_or(key.as_str(), |_| LISTENER_CONFIG);
         let Some(arg) = setting(command, flag) else {
-            return Err(format!("{shown}: {}", unknown(&key, server, command)));
+            return Err(format!(
+                "{shown}: {}",
+                unknown(&key, &value, server, command)
+            ));
         };
         // A setting of one listener takes the same values as that of all.
         let typed =
@@ -94,9 +97,9 @@ fn syntax(text: &str, error: &toml::de::Error, server: Server, command: &Command
     let before = text.bytes().take(start);
     let index = before.filter(|byte| *byte == b'\n').count();
     let line = text.lines().nth(index).unwrap_or_default();
-    let key = line.split(['=', ':']).next().unwrap_or_default().trim();
-    // The value is not shown: a line of server.properties may hold a password.
-    let advice = kafka_keys::advice(key, server)
+    let (key, value) = line.split_once(['=', ':']).unwrap_or((line, ""));
+    let key = key.trim();
+    let advice = kafka_keys::advice(key, value, server)
         .filter(|_| setting(command, key).is_none() && !key.starts_with(LISTENER_PREFIX));
     let problem = advice.or_else(|| pasted(line)).unwrap_or_else(|| {
         format!(
@@ -119,8 +122,8 @@ fn pasted(line: &str) -> Option<String> {
     ))
 }
 
-fn unknown(dotted: &str, server: Server, command: &Command) -> String {
-    if let Some(advice) = kafka_keys::advice(dotted, server) {
+fn unknown(dotted: &str, value: &Value, server: Server, command: &Command) -> String {
+    if let Some(advice) = kafka_keys::advice(dotted, &value.to_string(), server) {
         return advice;
     }
     let typed = dotted.to_lowercase().replace(['.', '-'], "_");

@@ -37,11 +37,24 @@ pub const EQUIVALENTS: &[(&str, &str, &str)] = &[
     ("zookeeper.connect", "controllers", "peers"),
 ];
 
+pub(super) const ONE_DIRECTORY: &str =
+    "a server has one data directory, so combine several disks with RAID or LVM";
+
 /// `None` if Kafka has no such key. Underscores and dashes count as dots.
-pub(super) fn advice(key: &str, server: Server) -> Option<String> {
+///
+/// The value is shown only if it is a number: a line of server.properties may hold a password.
+pub(super) fn advice(key: &str, value: &str, server: Server) -> Option<String> {
     let name = key.to_lowercase().replace(['_', '-'], ".");
+    let is_list = name.starts_with("log.dir") && value.contains(',');
     let advice = equivalent(&name, server)
-        .or_else(|| dynamic(&name))
+        .map(|it| {
+            if is_list {
+                format!("{it}; {ONE_DIRECTORY}")
+            } else {
+                it
+            }
+        })
+        .or_else(|| dynamic(&name, value))
         .or_else(|| unsupported(&name, server).map(str::to_owned))?;
     Some(format!("`{key}` is a Kafka setting: {advice}"))
 }
@@ -56,7 +69,8 @@ fn equivalent(name: &str, server: Server) -> Option<String> {
 }
 
 /// Settings that the controllers store for the whole cluster.
-fn dynamic(name: &str) -> Option<String> {
+fn dynamic(name: &str, value: &str) -> Option<String> {
+    let value = dynamic_value(name, value);
     let topic_default = topic_key(name).filter(|key| key.acts);
     let replacement = in_milliseconds(name).or(topic_default.and_then(|key| key.broker_key));
     let name = replacement.unwrap_or(name);
@@ -64,9 +78,24 @@ fn dynamic(name: &str) -> Option<String> {
         || name.ends_with(".replication.throttled.rate");
     is_dynamic.then(|| {
         format!(
-            "remove it, and run `millrace cluster config --set {name}=VALUE` once the cluster is up"
+            "remove it, and run `millrace cluster config --set {name}={value}` once the cluster is up"
         )
     })
+}
+
+/// The value for the key that replaces this one, which may have another unit.
+fn dynamic_value(name: &str, value: &str) -> String {
+    let (unit, unit_ms) = match name.rsplit('.').next() {
+        Some("hours") => ("h", 3_600_000),
+        Some("minutes") => ("m", 60_000),
+        _ => ("", 1),
+    };
+    match value.trim().trim_matches(['"', '\'']).parse::<i64>() {
+        // Any negative time means no limit.
+        Ok(..0) if unit_ms > 1 => "-1".to_owned(),
+        Ok(number) => number.saturating_mul(unit_ms).to_string(),
+        Err(_) => format!("VALUE{unit}"),
+    }
 }
 
 fn unsupported(name: &str, server: Server) -> Option<&'static str> {

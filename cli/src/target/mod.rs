@@ -109,6 +109,7 @@ pub(crate) async fn connect_brokers(
     credentials: Option<&Credentials>,
     access: Access,
 ) -> Result<Connected> {
+    refuse_guess(sources, access)?;
     let is_default = brokers.addresses.is_empty();
     let key = sources.of(BOOTSTRAP).map_or(COMMAND_CONFIG, |_| BOOTSTRAP);
     let chosen = sources.of(key).filter(|_| !is_default);
@@ -160,6 +161,7 @@ pub(crate) fn check_controllers(
     credentials: &Credentials,
     access: Access,
 ) -> Result<Identity> {
+    refuse_guess(sources, access)?;
     let chosen = sources.of(CONTROLLERS).expect("--controllers is required");
     let loaded = Loaded {
         settings: None,
@@ -192,6 +194,15 @@ pub(crate) fn check_controllers(
     }
     conclude(&survey, &cluster, access)?;
     Ok(cluster)
+}
+
+fn refuse_guess(sources: &Sources, access: Access) -> Result<()> {
+    if access != Access::Read
+        && let Some(reason) = sources.ambiguity()
+    {
+        bail!("more than one cluster could be meant: {reason}");
+    }
+    Ok(())
 }
 
 /// Whether the command may connect to the default address at all.

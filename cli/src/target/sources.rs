@@ -57,6 +57,9 @@ pub(crate) struct Sources {
     pub(crate) ignored_profile: Option<String>,
     /// Why no cluster of `millrace dev` applies, although one runs and nothing names another.
     pub(super) ignored_local: Option<String>,
+    /// Why the chosen cluster of `millrace dev` may not be the one that is meant.
+    contested_local: Option<String>,
+    has_current_profile: bool,
 }
 
 impl Sources {
@@ -122,6 +125,23 @@ impl Sources {
             .or(self.ignored_local.as_ref())
     }
 
+    /// Why the cluster is only a guess, with the flags that would name one.
+    pub(super) fn ambiguity(&self) -> Option<String> {
+        match self.profile().filter(|_| self.has_current_profile) {
+            Some(Source {
+                kind: Kind::Profile(name),
+                values,
+                ..
+            }) => local::rival_of(name, values),
+            _ => self.contested_local.clone().or_else(|| {
+                let reason = self.ignored_local.as_ref()?;
+                Some(format!(
+                    "{reason}, or name the other cluster with --bootstrap"
+                ))
+            }),
+        }
+    }
+
     /// The source whose value of `key` is in effect.
     pub(super) fn of(&self, key: &str) -> Option<&Source> {
         self.applied.iter().find(|it| it.values.get(key).is_some())
@@ -149,10 +169,15 @@ impl Sources {
                 format!("the current profile {name} is ignored because {origin} is set")
             });
         } else if let Some(name) = profile::current()? {
+            self.has_current_profile = true;
             self.add_profile(name, Rank::CurrentProfile)?;
         } else {
             match local::choose() {
                 Local::Profile(path) => self.add_profile(path, Rank::CurrentProfile)?,
+                Local::Contested { profile, reason } => {
+                    self.contested_local = Some(reason);
+                    self.add_profile(profile, Rank::CurrentProfile)?;
+                }
                 Local::Ignored(reason) => self.ignored_local = Some(reason),
                 Local::Absent => {}
             }

@@ -1,7 +1,10 @@
 //! `millrace topic create`, `alter` and `delete`. These requests are not idempotent, so they are never retried.
 
-use crate::configs::{parse_config, which_are_set};
+use crate::configs::{self, Consent, Doubts, Setting, parse_config, which_are_set};
+use crate::confirm::Confirmation;
+use crate::model::records::{RecordCount, name_all};
 use crate::output::{self, Format};
+use crate::target::Identity;
 use anyhow::{Context, Result};
 use clap::{ArgGroup, Args, value_parser};
 use config_tables::advice::topic_warning;
@@ -27,10 +30,12 @@ pub(super) struct Create {
     replicas: Option<i16>,
     /// A topic config, such as retention.ms=7d or segment.bytes=10MiB; repeatable
     #[arg(short, long, alias = "topic-config", value_name = "KEY=VALUE", value_parser = parse_config)]
-    config: Vec<(String, String)>,
+    config: Vec<Setting>,
     /// Succeed if a topic already exists, and leave it unchanged
     #[arg(long)]
     if_not_exists: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
 }
 
 #[derive(Args)]
@@ -43,13 +48,34 @@ pub(super) struct Alter {
     partitions: Option<i32>,
     /// Set a topic config, such as retention.ms=7d; repeatable
     #[arg(long, group = "change", value_name = "KEY=VALUE", value_parser = parse_config)]
-    set: Vec<(String, String)>,
+    set: Vec<Setting>,
     /// Restore the default of a topic config; repeatable
     #[arg(long, alias = "delete", group = "change", value_name = "KEY")]
     unset: Vec<String>,
+    #[command(flatten)]
+    confirmation: Confirmation,
 }
 
-pub(super) async fn create(client: &mut Client, options: &Create, format: Format) -> Result<()> {
+#[derive(Args)]
+pub(super) struct Delete {
+    /// The topics to delete
+    #[arg(required = true, value_name = "TOPIC")]
+    topics: Vec<String>,
+    #[command(flatten)]
+    confirmation: Confirmation,
+}
+
+pub(super) async fn create(
+    client: &mut Client,
+    cluster: &Identity,
+    options: &Create,
+    format: Format,
+) -> Result<()> {
+    let consent = Consent {
+        confirmation: options.confirmation,
+        cluster,
+    };
+    consent.ask(Doubts::of(&options.config), None)?;
     let mut table = Table::new(&["topic", "status"]);
     let mut failures = Vec::new();
     for name in &options.topics {
@@ -70,9 +96,9 @@ pub(super) async fn create(client: &mut Client, options: &Create, format: Format
     format.outcomes(&table, &failures)
 }
 
-fn warn_about(configs: &[(String, String)]) {
-    for (name, value) in configs {
-        if let Some(warning) = topic_warning(name, value) {
+fn warn_about(configs: &[Setting]) {
+    for Setting { key, value, .. } in configs {
+        if let Some(warning) = topic_warning(key, value) {
             output::warn(format!("millrace: warning: {warning}"));
         }
     }
@@ -81,7 +107,7 @@ fn warn_about(configs: &[(String, String)]) {
 async fn create_one(client: &mut Client, name: &str, options: &Create) -> Result<()> {
     let configs = options.config.iter();
     let configs: Vec<_> = configs
-        .map(|(key, value)| CreatableTopicConfig {
+        .map(|Setting { key, value, .. }| CreatableTopicConfig {
             name: key,
             value: Some(value.as_str()),
         })
@@ -105,18 +131,23 @@ async fn create_one(client: &mut Client, name: &str, options: &Create) -> Result
     response.await
 }
 
-pub(super) async fn alter(client: &mut Client, options: &Alter, format: Format) -> Result<()> {
+pub(super) async fn alter(
+    client: &mut Client,
+    cluster: &Identity,
+    options: &Alter,
+    format: Format,
+) -> Result<()> {
     let name = options.topic.as_str();
-    let set = options.set.iter();
-    let set = set.map(|(key, value)| (key.as_str(), Some(value.as_str())));
-    let unset = options.unset.iter().map(|key| (key.as_str(), None));
-    let changes: Vec<_> = set.chain(unset).collect();
+    let changes = configs::changes(&options.set, &options.unset);
     let were_set = which_are_set(client, Resource::Topic(name), &options.unset).await?;
     // Configs first: they can be changed back, and added partitions cannot be removed.
     if !changes.is_empty() {
-        let altered = client.alter_configs(Resource::Topic(name), &changes).await;
-        altered.with_context(|| format!("cannot change the configs of topic {name}"))?;
-        warn_about(&options.set);
+        let consent = Consent {
+            confirmation: options.confirmation,
+            cluster,
+        };
+        let doubts = Doubts::of(&options.set);
+        configs::alter(client, Resource::Topic(name), &changes, consent, doubts).await?;
     }
     if let Some(count) = options.partitions {
         let added = add_partitions(client, name, count).await;
@@ -158,7 +189,16 @@ async fn add_partitions(client: &mut Client, name: &str, count: i32) -> Result<(
     response.await
 }
 
-pub(super) async fn delete(client: &mut Client, topics: &[String], format: Format) -> Result<()> {
+pub(super) async fn delete(
+    client: &mut Client,
+    cluster: &Identity,
+    options: &Delete,
+    format: Format,
+) -> Result<()> {
+    let topics = &options.topics;
+    if let Some(effect) = describe_deletion(client, topics).await {
+        options.confirmation.ask_on_terminal(cluster, &effect)?;
+    }
     let mut table = Table::new(&["topic", "status"]);
     let mut failures = Vec::new();
     for name in topics {
@@ -168,4 +208,16 @@ pub(super) async fn delete(client: &mut Client, topics: &[String], format: Forma
         }
     }
     format.outcomes(&table, &failures)
+}
+
+/// `None` if none of the topics exists.
+async fn describe_deletion(client: &mut Client, topics: &[String]) -> Option<String> {
+    let mut names = Vec::from_iter(topics.iter().map(String::as_str));
+    let count = async {
+        let metadata = client.metadata(Some(&names)).await?;
+        names.retain(|it| metadata.topics.contains_key(*it));
+        RecordCount::of_topics(client, &names).await
+    };
+    let records = RecordCount::describe(count.await);
+    (!names.is_empty()).then(|| format!("deletes {} with {records}", name_all("topic", &names)))
 }

@@ -2,6 +2,7 @@
 
 use super::progress::{Position, Positions};
 use super::time_search::first_offsets_at;
+use crate::output;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, value_parser};
 use controlplane::operator::{parse_past_time, parse_time};
@@ -25,9 +26,12 @@ pub(super) struct Bounds {
     /// Exit after the records that exist now, instead of waiting for more. In a group, exit once its members have read them
     #[arg(short = 'e', long)]
     pub(super) until_end: bool,
-    /// Skip aborted transactions, and wait for open ones. With --until-end, stop before the first open one
+    /// Skip aborted transactions, and wait for open ones. With --until-end, stop before the first open one. This is the default
     #[arg(long)]
-    pub(super) read_committed: bool,
+    read_committed: bool,
+    /// Also print the records of aborted and open transactions
+    #[arg(long, conflicts_with = "read_committed")]
+    read_uncommitted: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -50,6 +54,10 @@ fn parse_start(text: &str) -> Result<Start, &'static str> {
 }
 
 impl Bounds {
+    pub(super) fn reads_committed(&self) -> bool {
+        self.read_committed || !self.read_uncommitted
+    }
+
     /// Whether every partition has an offset to stop at.
     pub(super) fn has_end(&self) -> bool {
         self.until_end || self.end_offset.is_some() || self.end_time.is_some()
@@ -63,7 +71,7 @@ impl Bounds {
     ) -> Result<Positions> {
         self.check_order()?;
         let ranges = client.log_ranges(partitions).await?;
-        let stable = match self.read_committed {
+        let stable = match self.reads_committed() {
             true => client.last_stable_offsets(partitions).await?,
             false => Offsets::new(),
         };
@@ -79,6 +87,11 @@ impl Bounds {
             let log = ranges.get(partition);
             let log = log.with_context(|| format!("partition {topic}-{index} has no leader"))?;
             let end = stable.get(partition).map_or(log.end, |it| log.end.min(*it));
+            if self.until_end && end < log.end {
+                output::note(&format!(
+                    "partition {topic}-{index} has an open transaction, so it is read only up to offset {end}"
+                ));
+            }
             let found = |offsets: &Offsets| offsets.get(partition).copied().unwrap_or(log.end);
             let chosen = committed.get(partition).copied();
             let next = match (chosen.or(at_start_time.as_ref().map(found)), self.offset) {

@@ -38,7 +38,7 @@ pub(super) struct Consume {
     #[arg(
         long,
         value_name = "GROUP",
-        conflicts_with_all = ["group", "partition", "offset", "start_time", "end_offset", "end_time", "read_committed"],
+        conflicts_with_all = ["group", "partition", "offset", "start_time", "end_offset", "end_time", "read_committed", "read_uncommitted"],
         value_parser = NonEmptyStringValueParser::new()
     )]
     share_group: Option<String>,
@@ -57,7 +57,10 @@ impl Consume {
 
 pub(super) async fn run(client: &mut Client, options: &Consume, format: Format) -> Result<()> {
     let bounds = &options.bounds;
-    let printer = Printer::new(&options.print, format, options.count)?;
+    let mut printer = Printer::new(&options.print, format, options.count)?;
+    if options.access() == Access::Stream {
+        printer.track_reader();
+    }
     let mut subscription = Subscription::new(client, &options.topic, options.regex).await?;
     let all_partitions = options.partition.is_empty();
     let reads_new_partitions = all_partitions && !bounds.has_end();
@@ -86,7 +89,7 @@ pub(super) async fn run(client: &mut Client, options: &Consume, format: Format) 
         positions,
         reads_new_partitions,
         group: group.transpose()?,
-        read_committed: bounds.read_committed,
+        read_committed: bounds.reads_committed(),
     };
     consumer.run(client).await
 }

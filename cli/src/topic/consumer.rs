@@ -23,6 +23,9 @@ const PARTITION_BYTES_MAX: i32 = 1 << 20;
 pub(super) const FETCH_BYTES_MAX: i32 = 16 << 20;
 /// How long one idle round over all leaders takes.
 pub(super) const IDLE_ROUND_MS: usize = 300;
+/// A heartbeat may give a partition to another member, which would repeat the record that is in the
+/// pipe. So it waits for the reader this long, which is well below the default session timeout.
+const HEARTBEAT_DELAY_MAX: Duration = Duration::from_secs(20);
 
 pub(super) struct Consumer<'a> {
     pub(super) subscription: Subscription,
@@ -49,31 +52,53 @@ impl Consumer<'_> {
         let has_end = !self.reads_new_partitions;
         let mut idle = false;
         loop {
-            if let Some(group) = &mut self.group {
+            let in_flight_for = self.printer.in_flight_for();
+            if let Some(group) = &mut self.group
+                && in_flight_for.is_none_or(|it| it >= HEARTBEAT_DELAY_MAX)
+            {
                 let topics = self.subscription.topics();
                 group
                     .heartbeat(client, &topics, &mut self.positions, has_end)
                     .await?;
             }
             let before = self.positions.clone();
+            let had_unread = self.printer.has_unread();
             let fetched = retry(async || {
                 let fetched = self.fetch_round(client, idle).await;
                 fetched.inspect_err(|_| self.subscription.expire_metadata())
             });
             let fetched = fetched.await;
+            self.take_back_unowned();
             self.printer.flush()?;
             fetched.context("cannot consume")?;
-            idle = self.positions == before;
+            idle = self.positions == before && !had_unread;
             let is_at_end = has_end && self.positions.values().all(|it| it.next >= it.stop);
             let mut finished = self.printer.records_left() == 0 || is_at_end;
+            finished &= !self.printer.has_unread();
             if let Some(group) = &mut self.group {
-                let committed = group.commit(client, &self.positions).await?;
-                finished = committed && (finished || group.is_interrupted());
+                let first_unread = self.printer.first_unread();
+                let committed = group.commit(client, &self.positions, &first_unread).await?;
+                finished = committed && (finished || group.interrupt.should_stop(&self.printer));
             }
+            self.take_back_unowned();
             if finished {
                 return Ok(());
             }
             output::check_open()?;
+        }
+    }
+
+    /// Another member prints the rest of a partition that this one has lost.
+    fn take_back_unowned(&mut self) {
+        let Some(group) = &mut self.group else {
+            return;
+        };
+        let is_owned = |it: &TopicPartition| self.positions.contains_key(it) && group.owns(it);
+        for (partition, offset) in self.printer.retain(is_owned) {
+            if let Some(position) = self.positions.get_mut(&partition) {
+                position.next = offset;
+                group.note_unprinted(partition, offset);
+            }
         }
     }
 
@@ -87,6 +112,9 @@ impl Consumer<'_> {
             for partition in self.subscription.partitions() {
                 self.positions.entry(partition).or_insert(NEW_PARTITION);
             }
+        }
+        if self.printer.has_unread() {
+            return Ok(());
         }
         let mut by_leader: BTreeMap<&str, ByTopic> = BTreeMap::new();
         for (partition, position) in &self.positions {
@@ -180,7 +208,7 @@ impl Consumer<'_> {
             delivery_count: None,
         };
         let unread = read_records(data.records, AbortedFilter::new(data), |fetched| {
-            if self.printer.records_left() == 0 || fetched.offset >= position.stop {
+            if !self.printer.has_capacity() || fetched.offset >= position.stop {
                 return Ok(ControlFlow::Break(()));
             }
             if fetched.offset >= position.next {

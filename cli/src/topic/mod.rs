@@ -2,22 +2,24 @@
 
 pub(crate) mod aborted;
 mod admin;
+mod backlog;
 pub(crate) mod batches;
 mod bounds;
 mod consume;
 mod consumer;
 mod inspect;
 mod interrupt;
+mod lines;
 mod membership;
 mod partitioner;
 mod printer;
 mod produce;
 mod producer;
 mod progress;
-mod record_json;
+pub(crate) mod record_json;
 mod share_consumer;
 mod share_session;
-mod storage;
+pub(crate) mod storage;
 mod subscription;
 mod template;
 mod time_search;
@@ -62,17 +64,13 @@ enum Command {
         options: ConfigOptions,
     },
     /// Delete topics and all their records
-    Delete {
-        /// The topics to delete
-        #[arg(required = true, value_name = "TOPIC")]
-        topics: Vec<String>,
-    },
+    Delete(admin::Delete),
     /// Delete the oldest records of a topic
     #[command(aliases = ["delete-records", "trim-prefix"])]
     Trim(trim::Trim),
-    /// Produce each line of stdin as a record, with acks=all and idempotence. Only the newline is removed, so a CR before it stays
+    /// Produce each line of stdin as a record, with acks=all and idempotence.
     Produce(produce::Produce),
-    /// Print the records of topics, one on each line, and wait for more
+    /// Print the committed records of topics, one on each line, and wait for more
     Consume(consume::Consume),
 }
 
@@ -83,7 +81,7 @@ pub(crate) fn run(arguments: Arguments, sources: &Sources) -> anyhow::Result<()>
         Command::Config { options, .. } => options.access(),
         Command::Consume(options) => options.access(),
         Command::Produce(_) => Access::Stream,
-        Command::Create(_) | Command::Alter(_) | Command::Delete { .. } | Command::Trim(_) => {
+        Command::Create(_) | Command::Alter(_) | Command::Delete(_) | Command::Trim(_) => {
             Access::Change
         }
     };
@@ -91,15 +89,15 @@ pub(crate) fn run(arguments: Arguments, sources: &Sources) -> anyhow::Result<()>
         sources,
         access,
         async |client, cluster, format| match &command {
-            Command::Create(options) => admin::create(client, options, format).await,
+            Command::Create(options) => admin::create(client, cluster, options, format).await,
             Command::List => inspect::list(client, format).await,
             Command::Describe(options) => inspect::describe(client, options, format).await,
             Command::DescribeStorage { topic } => storage::describe(client, topic, format).await,
-            Command::Alter(options) => admin::alter(client, options, format).await,
+            Command::Alter(options) => admin::alter(client, cluster, options, format).await,
             Command::Config { topic, options } => {
-                configs::run(client, Resource::Topic(topic), options, format).await
+                configs::run(client, cluster, Resource::Topic(topic), options, format).await
             }
-            Command::Delete { topics } => admin::delete(client, topics, format).await,
+            Command::Delete(options) => admin::delete(client, cluster, options, format).await,
             Command::Trim(options) => trim::run(client, cluster, options, format).await,
             Command::Produce(options) => produce::run(client, options, format).await,
             Command::Consume(options) => consume::run(client, options, format).await,

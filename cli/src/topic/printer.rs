@@ -1,5 +1,6 @@
 //! Formats the records that `millrace topic consume` prints.
 
+use super::backlog::{Backlog, Discarded};
 use super::batches::Fetched;
 use super::parse_separator;
 use super::record_json::{self, Origin};
@@ -8,9 +9,11 @@ use crate::output::{self, Format};
 use anyhow::{Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
+use kafka_client::offsets::{Offsets, TopicPartition};
 use process_support::printable::Printable;
 use std::fmt::Display;
 use std::io::IsTerminal;
+use std::time::Duration;
 
 const BUFFER_BYTES_MAX: usize = 64 << 10;
 
@@ -35,6 +38,8 @@ pub(super) struct Printer {
     template: Template,
     buffer: Buffer,
     records_left: u64,
+    /// Only for a group whose stdout is a pipe.
+    backlog: Option<Backlog>,
 }
 
 struct Buffer {
@@ -79,7 +84,45 @@ impl Printer {
                 show_null: options.show_null,
             },
             records_left: count.unwrap_or(u64::MAX),
+            backlog: None,
         })
+    }
+
+    /// From here on, a record that goes to a pipe is unread until the reader has taken it.
+    pub(super) fn track_reader(&mut self) {
+        self.backlog = Backlog::of_stdout();
+    }
+
+    pub(super) fn tracks_reader(&self) -> bool {
+        self.backlog.is_some()
+    }
+
+    pub(super) fn has_unread(&self) -> bool {
+        self.backlog.as_ref().is_some_and(|it| !it.is_empty())
+    }
+
+    /// For each partition with unread records, the offset of the first.
+    pub(super) fn first_unread(&self) -> Offsets {
+        let backlog = self.backlog.as_ref();
+        backlog.map(Backlog::first_unread).unwrap_or_default()
+    }
+
+    /// See [`Backlog::in_flight_for`].
+    pub(super) fn in_flight_for(&self) -> Option<Duration> {
+        self.backlog.as_ref()?.in_flight_for()
+    }
+
+    /// Takes back the unwritten records of the other partitions, and returns their first offsets.
+    pub(super) fn retain(&mut self, is_kept: impl Fn(&TopicPartition) -> bool) -> Offsets {
+        let discarded = self.backlog.as_mut().map(|it| it.discard(is_kept));
+        let discarded: Discarded = discarded.unwrap_or_default();
+        self.records_left += discarded.records;
+        discarded.first_offsets
+    }
+
+    /// Whether another record may be printed now.
+    pub(super) fn has_capacity(&self) -> bool {
+        self.records_left > 0 && !self.backlog.as_ref().is_some_and(Backlog::is_full)
     }
 
     /// How many more records `--count` permits.
@@ -93,14 +136,21 @@ impl Printer {
         for token in &self.template.0 {
             self.buffer.push_token(token, origin, fetched);
         }
-        if self.buffer.bytes.len() >= BUFFER_BYTES_MAX {
+        if let Some(backlog) = &mut self.backlog {
+            let bytes = std::mem::take(&mut self.buffer.bytes);
+            backlog.push(origin.topic, origin.partition, fetched.offset, bytes);
+        } else if self.buffer.bytes.len() >= BUFFER_BYTES_MAX {
             self.flush()?;
         }
         Ok(())
     }
 
+    /// If the reader is tracked, records may still be unread afterwards.
     pub(super) fn flush(&mut self) -> Result<()> {
-        output::write(&std::mem::take(&mut self.buffer.bytes))
+        match &mut self.backlog {
+            Some(backlog) => backlog.deliver(),
+            None => output::write(&std::mem::take(&mut self.buffer.bytes)),
+        }
     }
 }
 
@@ -123,7 +173,7 @@ impl Buffer {
             Token::Headers => {
                 for (position, header) in record.headers.clone().enumerate() {
                     self.bytes.extend((position > 0).then_some(b','));
-                    self.push(header.key.as_bytes());
+                    self.push(header.key);
                     self.bytes.push(b'=');
                     // As in kcat, this does not depend on -Z.
                     self.push(header.value.unwrap_or(b"NULL"));

@@ -1,20 +1,22 @@
 //! `millrace topic produce`: turns the lines, delimited values or JSON of stdin into records.
 
+use super::lines::Lines;
 use super::parse_separator;
 use super::producer::{NewRecord, Producer};
-use super::record_json::{self, JsonRecord};
+use super::record_json::{self, Encoding, Evidence, JsonRecord};
 use super::template::Delimiter;
-use crate::output::Format;
+use crate::output::{Format, counted};
 use crate::values::parse_pair;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bench::codec::Codec;
 use clap::{Args, ValueEnum, value_parser};
 use kafka_client::Client;
-use serde_json::json;
-use std::io::{BufRead, BufReader, Read, Stdin};
+use serde_json::{Value, json};
 
-const INPUT_BUFFER_BYTES: usize = 256 << 10;
-const LINE_BYTES_MAX: usize = 64 << 20;
+/// So much JSON may be read ahead to find out whether its strings are Base64.
+const UNDECIDED_BYTES_MAX: usize = 4 << 20;
+
+type Headers<'a> = [(&'a [u8], Option<&'a [u8]>)];
 
 #[derive(Args)]
 pub(super) struct Produce {
@@ -41,12 +43,18 @@ pub(super) struct Produce {
     /// End each record at this instead of at a newline, so that values can have newlines. The escapes are `\n`, `\r`, `\t`, `\0`, `\\` and `\xNN`
     #[arg(short = 'D', long, allow_hyphen_values = true, value_parser = Delimiter::parse)]
     delimiter: Option<Delimiter>,
+    /// Keep every byte. Otherwise a byte order mark and a CR before the newline are removed, and UTF-16 becomes UTF-8
+    #[arg(long, conflicts_with = "input_format")]
+    binary: bool,
     /// With `json`, each line is an object with key, value and headers, as `topic consume --json` prints it
     #[arg(short = 'f', long, alias = "format", value_name = "FORMAT", conflicts_with_all = ["key", "key_separator", "tombstone", "delimiter"])]
     input_format: Option<InputFormat>,
     /// Also take these fields from the JSON input, separated by commas
     #[arg(long, value_name = "FIELD", value_delimiter = ',')]
     keep: Vec<Field>,
+    /// What the keys and values of JSON lines hold, unless a line has an `encoding`. `base64` is for the files that `mirror reverse` saved in 0.4.0
+    #[arg(long, requires = "input_format")]
+    encoding: Option<Encoding>,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -81,8 +89,8 @@ impl Produce {
     }
 
     /// The record of a JSON line, without the fields that are not kept.
-    fn decode(&self, line: &[u8], producer: &Producer<'_>) -> Result<JsonRecord> {
-        let mut record = record_json::decode(line)?;
+    fn decode(&self, line: &Value, producer: &Producer<'_>) -> Result<JsonRecord> {
+        let mut record = record_json::decode(line, self.encoding.unwrap_or(Encoding::Text))?;
         if self.keep.contains(&Field::Partition) {
             let index = record.partition.context("`partition` must be a number")?;
             ensure!(
@@ -121,56 +129,88 @@ pub(super) async fn run(client: &mut Client, options: &Produce, format: Format) 
     result.with_context(|| {
         format!("cannot produce to topic {topic} (records acknowledged so far: {records})")
     })?;
-    let plural = if records == 1 { "" } else { "s" };
     format.print(
-        &format!("produced {records} record{plural} to {topic}\n"),
+        &format!("produced {} to {topic}\n", counted(records, "record")),
         &json!({"topic": topic, "records": records}),
     )
 }
 
 async fn produce_lines(producer: &mut Producer<'_>, options: &Produce) -> Result<()> {
     let headers = options.header.iter();
-    let headers = headers.map(|(key, value)| (key.as_str(), Some(value.as_bytes())));
+    let headers = headers.map(|(key, value)| (key.as_bytes(), Some(value.as_bytes())));
     let headers: Vec<_> = headers.collect();
-    let mut input = BufReader::with_capacity(INPUT_BUFFER_BYTES, std::io::stdin());
-    let delimiter = options.delimiter.clone().unwrap_or_else(Delimiter::newline);
-    let mut line = Vec::new();
-    let mut number = 0_u64;
-    while read_line(&mut input, &delimiter, &mut line, producer).await? {
-        number += 1;
-        if options.input_format.is_none() {
-            let (key, value) = options.split(&line);
-            let record = NewRecord {
-                partition: None,
-                timestamp: None,
-                key,
-                value: Some(value).filter(|value| !(options.tombstone && value.is_empty())),
-                headers: &headers,
-            };
-            producer.send(record).await?;
-        } else if !line.trim_ascii().is_empty() {
-            match options.decode(&line, producer) {
-                Ok(record) => send_json(producer, &record, &headers).await?,
-                Err(error) => {
-                    // With all earlier lines written, the user can resume at this one.
-                    producer.flush().await?;
-                    return Err(error.context(format!("line {number}")));
-                }
-            }
-        }
+    let mut lines = Lines::of_stdin(options.delimiter.as_ref(), options.binary)?;
+    if options.input_format.is_some() {
+        let sent = produce_json(producer, options, &mut lines, &headers).await;
+        // With all earlier lines written, the user can resume at a bad one.
+        return producer.flush().await.and(sent);
+    }
+    while let Some(line) = lines.next(producer).await? {
+        let (key, value) = options.split(line);
+        let record = NewRecord {
+            partition: None,
+            timestamp: None,
+            key,
+            value: Some(value).filter(|value| !(options.tombstone && value.is_empty())),
+            headers: &headers,
+        };
+        producer.send(record).await?;
     }
     producer.flush().await
+}
+
+/// A line that may be Base64 waits, with those after it, until another line shows that the input
+/// is text.
+async fn produce_json(
+    producer: &mut Producer<'_>,
+    options: &Produce,
+    lines: &mut Lines,
+    headers: &Headers<'_>,
+) -> Result<()> {
+    let mut is_decided = options.encoding.is_some();
+    let mut waiting = Vec::new();
+    let mut waiting_bytes = 0;
+    let mut number = 0_u64;
+    while waiting_bytes < UNDECIDED_BYTES_MAX
+        && let Some(line) = lines.next(producer).await?
+    {
+        number += 1;
+        if line.trim_ascii().is_empty() {
+            continue;
+        }
+        let parsed = record_json::parse(line).with_context(|| format!("line {number}"))?;
+        let evidence = (!is_decided).then(|| record_json::evidence(&parsed));
+        is_decided |= evidence == Some(Evidence::Text);
+        waiting.push((number, parsed));
+        if !is_decided && (evidence == Some(Evidence::Ambiguous) || waiting.len() > 1) {
+            waiting_bytes += line.len();
+            continue;
+        }
+        waiting_bytes = 0;
+        for (number, parsed) in waiting.drain(..) {
+            let record = options.decode(&parsed, producer);
+            let record = record.with_context(|| format!("line {number}"))?;
+            send_json(producer, &record, headers).await?;
+        }
+    }
+    if let Some((number, _)) = waiting.first() {
+        bail!(
+            "from line {number} on, the keys and values may be Base64; add `--encoding base64` if \
+             `mirror reverse` saved them, and otherwise `--encoding text`"
+        );
+    }
+    Ok(())
 }
 
 async fn send_json(
     producer: &mut Producer<'_>,
     record: &JsonRecord,
-    more_headers: &[(&str, Option<&[u8]>)],
+    more_headers: &Headers<'_>,
 ) -> Result<()> {
     let headers = record
         .headers
         .iter()
-        .map(|it| (it.key.as_str(), it.value.as_deref()));
+        .map(|it| (it.key.as_slice(), it.value.as_deref()));
     let headers = Vec::from_iter(headers.chain(more_headers.iter().copied()));
     let record = NewRecord {
         partition: record.partition,
@@ -180,36 +220,4 @@ async fn send_json(
         headers: &headers,
     };
     producer.send(record).await
-}
-
-/// Replaces `line` with the input up to the next delimiter. Returns false at the end of the input.
-async fn read_line(
-    input: &mut BufReader<Stdin>,
-    delimiter: &Delimiter,
-    line: &mut Vec<u8>,
-    producer: &mut Producer<'_>,
-) -> Result<bool> {
-    let delimiter = delimiter.0.as_slice();
-    let last_byte = *delimiter.last().expect("a delimiter should not be empty");
-    line.clear();
-    while !line.ends_with(delimiter) {
-        // The next read may block, and the records so far must not wait for it.
-        if !input.buffer().contains(&last_byte) {
-            producer.flush().await?;
-        }
-        let mut limited = input.by_ref().take((LINE_BYTES_MAX - line.len()) as u64);
-        let length = limited
-            .read_until(last_byte, line)
-            .context("cannot read stdin")?;
-        ensure!(
-            line.len() < LINE_BYTES_MAX,
-            "a line is longer than {} MiB",
-            LINE_BYTES_MAX >> 20
-        );
-        if length == 0 || line.last() != Some(&last_byte) {
-            return Ok(!line.is_empty());
-        }
-    }
-    line.truncate(line.len() - delimiter.len());
-    Ok(true)
 }

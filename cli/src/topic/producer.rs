@@ -46,7 +46,7 @@ pub(super) struct NewRecord<'a> {
     pub(super) timestamp: Option<i64>,
     pub(super) key: Option<&'a [u8]>,
     pub(super) value: Option<&'a [u8]>,
-    pub(super) headers: &'a [(&'a str, Option<&'a [u8]>)],
+    pub(super) headers: &'a [(&'a [u8], Option<&'a [u8]>)],
 }
 
 /// For each partition, an encoded batch and the number of records in it.
@@ -124,7 +124,7 @@ impl<'a> Producer<'a> {
         let timestamp = record.timestamp.unwrap_or_else(wall_clock_ms);
         let entry = self.pending.entry(partition);
         let (builder, count) = entry.or_insert_with(|| (BatchBuilder::new(timestamp), 0));
-        builder.record(timestamp, key, value, headers);
+        builder.record_with_headers(timestamp, key, value, headers);
         *count += 1;
         self.pending_bytes += bytes;
         Ok(())

@@ -34,7 +34,7 @@ pub(super) struct GroupProgress<'a> {
     committed: Offsets,
     /// How far this process has printed. It is ahead of the group's offsets if a commit was refused.
     printed: Offsets,
-    interrupt: Interrupt,
+    pub(super) interrupt: Interrupt,
 }
 
 impl<'a> GroupProgress<'a> {
@@ -49,8 +49,9 @@ impl<'a> GroupProgress<'a> {
         })
     }
 
-    pub(super) fn is_interrupted(&self) -> bool {
-        self.interrupt.is_set()
+    /// The records from this offset on were taken back from the printer.
+    pub(super) fn note_unprinted(&mut self, partition: TopicPartition, offset: i64) {
+        self.printed.insert(partition, offset);
     }
 
     pub(super) fn owns(&self, partition: &TopicPartition) -> bool {
@@ -104,19 +105,24 @@ impl<'a> GroupProgress<'a> {
         Ok(())
     }
 
-    /// Commits the positions of this consumer's partitions. Returns false if it must rejoin the group first.
+    /// Commits the positions of this consumer's partitions, but no unread record. Returns false if
+    /// it must rejoin the group first.
     pub(super) async fn commit(
         &mut self,
         client: &mut Client,
         positions: &Positions,
+        first_unread: &Offsets,
     ) -> Result<bool> {
         let owned = positions.iter().filter(|(key, _)| self.owns(key));
         let offsets = owned.map(|(key, position)| (key.clone(), position.next));
-        let offsets: Offsets = offsets.collect();
+        let mut offsets: Offsets = offsets.collect();
+        self.printed.extend(offsets.clone());
+        for (key, offset) in &mut offsets {
+            *offset = first_unread.get(key).map_or(*offset, |it| *it.min(offset));
+        }
         if offsets.is_empty() || offsets == self.committed {
             return Ok(true);
         }
-        self.printed.extend(offsets.clone());
         let accepted = match &mut self.membership {
             Some(member) => member.commit(client, &offsets).await?,
             None => {

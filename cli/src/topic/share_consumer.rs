@@ -1,4 +1,5 @@
-//! `millrace topic consume --share-group`. It accepts a record only after writing it to stdout.
+//! `millrace topic consume --share-group`. It accepts a record only after writing it to stdout,
+//! and after the reader has taken it if that is a pipe.
 
 use super::aborted::AbortedFilter;
 use super::batches::read_records;
@@ -34,6 +35,9 @@ struct ShareConsumer<'a> {
     sessions: BTreeMap<String, ShareSession<'a>>,
     /// Whether the last round has printed records whose acceptance was not confirmed.
     has_unconfirmed: bool,
+    interrupt: Interrupt,
+    /// How many records the reader of the pipe has taken since it was last slow.
+    taken_quickly: u64,
 }
 
 /// What became of one response.
@@ -58,7 +62,6 @@ pub(super) async fn run(
         false => None,
     };
     explain_start(client, group, &configs).await;
-    let interrupt = Interrupt::install()?;
     let mut consumer = ShareConsumer {
         group,
         subscription,
@@ -66,8 +69,10 @@ pub(super) async fn run(
         membership: Membership::new(group, Protocol::Share),
         sessions: BTreeMap::new(),
         has_unconfirmed: false,
+        interrupt: Interrupt::install()?,
+        taken_quickly: 0,
     };
-    let result = consumer.consume(client, ends.as_ref(), &interrupt).await;
+    let result = consumer.consume(client, ends.as_ref()).await;
     for session in consumer.sessions.into_values() {
         session.close(client).await;
     }
@@ -127,19 +132,10 @@ async fn explain_start(client: &mut Client, group: &str, configs: &[Config]) {
 }
 
 impl ShareConsumer<'_> {
-    async fn consume(
-        &mut self,
-        client: &mut Client,
-        ends: Option<&Ends>,
-        interrupt: &Interrupt,
-    ) -> Result<()> {
+    async fn consume(&mut self, client: &mut Client, ends: Option<&Ends>) -> Result<()> {
         let mut idle = false;
-        while self.printer.records_left() > 0 && !interrupt.is_set() {
-            if self.membership.is_heartbeat_due() {
-                self.membership
-                    .heartbeat(client, &self.subscription.topics())
-                    .await?;
-            }
+        while self.printer.records_left() > 0 && !self.interrupt.should_stop(&self.printer) {
+            self.heartbeat(client).await?;
             self.has_unconfirmed = false;
             let before = self.printer.records_left();
             let fetched = retry(async || {
@@ -162,6 +158,14 @@ impl ShareConsumer<'_> {
             "the last records were printed, but not acknowledged"
         );
         Ok(())
+    }
+
+    async fn heartbeat(&mut self, client: &mut Client) -> Result<()> {
+        if !self.membership.is_heartbeat_due() {
+            return Ok(());
+        }
+        let topics = self.subscription.topics();
+        self.membership.heartbeat(client, &topics).await
     }
 
     /// Whether the group, through any of its members, has finished every record below `ends`.
@@ -205,7 +209,8 @@ impl ShareConsumer<'_> {
             monoio::time::sleep(Duration::from_millis(IDLE_ROUND_MS as u64)).await;
         }
         for (leader, partitions) in &by_leader {
-            if self.printer.records_left() > 0 {
+            if self.printer.records_left() > 0 && !self.printer.has_unread() {
+                output::check_open()?;
                 let wait_ms = IDLE_ROUND_MS.div_ceil(by_leader.len()) as i32;
                 self.fetch(
                     client,
@@ -229,11 +234,12 @@ impl ShareConsumer<'_> {
         partitions: &Partitions,
         wait_ms: i32,
     ) -> Result<()> {
+        let records_max = self.records_max();
+        let records_left = self.printer.records_left();
         let session = self.sessions.entry(leader.to_owned());
         let session =
             session.or_insert_with(|| ShareSession::new(self.group, self.membership.id(), leader));
         let was_open = session.is_open();
-        let records_max = self.printer.records_left().min(FETCH_RECORDS_MAX) as i32;
         let fetched = session.fetch(client, partitions, records_max, wait_ms, |response| {
             print_response(&mut self.printer, metadata, &response)
         });
@@ -241,18 +247,57 @@ impl ShareConsumer<'_> {
             Err(error) if was_open && is_session_lost(&error) => return Ok(()),
             delivery => delivery??,
         };
-        self.printer.flush()?;
-        if !delivery.acknowledgements.is_empty()
-            && let Err(error) = session
-                .acknowledge(client, &delivery.acknowledgements)
-                .await
-        {
-            self.has_unconfirmed = true;
-            output::report(
-                &error.context("cannot acknowledge records, which may be delivered again"),
-            );
-        }
+        self.taken_quickly += records_left - self.printer.records_left();
+        self.finish(client, leader, delivery.acknowledgements)
+            .await?;
         delivery.refusal
+    }
+
+    /// A record that is acquired and not read uses up one of its few delivery attempts. So a fetch
+    /// for a pipe acquires no more records than its reader has already taken.
+    fn records_max(&self) -> i32 {
+        let mut records = self.printer.records_left().min(FETCH_RECORDS_MAX);
+        if self.printer.tracks_reader() {
+            records = records.min(self.taken_quickly.max(1));
+        }
+        records as i32
+    }
+
+    /// Acknowledges the records as the reader takes them, and keeps the others locked.
+    async fn finish(
+        &mut self,
+        client: &mut Client,
+        leader: &str,
+        mut pending: Vec<Acknowledgements>,
+    ) -> Result<()> {
+        loop {
+            self.printer.flush()?;
+            let first_unread = self.printer.first_unread();
+            let read = pending.iter_mut().map(|it| {
+                it.take_below(first_unread.get(&it.partition).copied().unwrap_or(i64::MAX))
+            });
+            let read = Vec::from_iter(read.filter(|it| !it.runs.is_empty()));
+            pending.retain(|it| !it.runs.is_empty());
+            let session = self.sessions.get_mut(leader);
+            let session = session.expect("the fetch should have added its session");
+            if !read.is_empty()
+                && let Err(error) = session.acknowledge(client, &read).await
+            {
+                self.has_unconfirmed = true;
+                output::report(
+                    &error.context("cannot acknowledge records, which may be delivered again"),
+                );
+            }
+            if pending.is_empty() || self.interrupt.should_stop(&self.printer) {
+                return Ok(());
+            }
+            output::check_open()?;
+            self.taken_quickly = 0;
+            let renewals = Vec::from_iter(pending.iter().map(Acknowledgements::renewal));
+            // A group may forbid renewals. If a lock then expires, the acknowledgement reports it.
+            let _ = session.acknowledge(client, &renewals).await;
+            self.heartbeat(client).await?;
+        }
     }
 }
 
@@ -292,7 +337,7 @@ fn print_response(
             } else if !data.acquired_records.is_empty() {
                 delivery.acknowledgements.push(Acknowledgements {
                     topic_id: topic.topic_id,
-                    partition: data.partition_index,
+                    partition: (name.clone(), data.partition_index),
                     runs: print_acquired(printer, name, &data).with_context(context)?,
                 });
             }

@@ -4,6 +4,7 @@ use super::consumer::FETCH_BYTES_MAX;
 use anyhow::{Context, Result};
 use kafka_client::Client;
 use kafka_client::error::check;
+use kafka_client::offsets::TopicPartition;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use wire::messages::share_acknowledge::{
@@ -28,6 +29,8 @@ pub(super) enum Outcome {
     Gap = 0,
     Accept = 1,
     Release = 2,
+    /// Restarts the records' locks (KIP-1222).
+    Renew = 4,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -38,9 +41,43 @@ pub(super) struct Run {
 
 pub(super) struct Acknowledgements {
     pub(super) topic_id: Uuid,
-    pub(super) partition: i32,
+    pub(super) partition: TopicPartition,
     /// In the order of their offsets.
     pub(super) runs: Vec<Run>,
+}
+
+impl Acknowledgements {
+    /// Removes and returns the part below the offset.
+    pub(super) fn take_below(&mut self, offset: i64) -> Acknowledgements {
+        let mut below = Vec::new();
+        for run in self.runs.iter_mut().filter(|it| it.offsets.start < offset) {
+            let end = run.offsets.end.min(offset);
+            below.push(Run {
+                offsets: run.offsets.start..end,
+                outcome: run.outcome,
+            });
+            run.offsets.start = end;
+        }
+        self.runs.retain(|it| !it.offsets.is_empty());
+        self.with_runs(below)
+    }
+
+    /// Keeps all of these offsets locked.
+    pub(super) fn renewal(&self) -> Acknowledgements {
+        let runs = self.runs.iter().map(|it| Run {
+            offsets: it.offsets.clone(),
+            outcome: Outcome::Renew,
+        });
+        self.with_runs(runs.collect())
+    }
+
+    fn with_runs(&self, runs: Vec<Run>) -> Acknowledgements {
+        Acknowledgements {
+            topic_id: self.topic_id,
+            partition: self.partition.clone(),
+            runs,
+        }
+    }
 }
 
 pub(super) struct ShareSession<'a> {
@@ -154,11 +191,9 @@ impl<'a> ShareSession<'a> {
         epoch: i32,
         all: &[Acknowledgements],
     ) -> Result<Result<()>> {
-        static TYPES: [[i8; 1]; 3] = [
-            [Outcome::Gap as i8],
-            [Outcome::Accept as i8],
-            [Outcome::Release as i8],
-        ];
+        static TYPES: [[i8; 1]; 5] = [[0], [1], [2], [3], [4]];
+        let mut runs = all.iter().flat_map(|it| &it.runs);
+        let is_renew_ack = runs.any(|it| it.outcome == Outcome::Renew);
         let batch = |run: &Run| AcknowledgementBatch {
             first_offset: run.offsets.start,
             last_offset: run.offsets.end - 1,
@@ -174,7 +209,7 @@ impl<'a> ShareSession<'a> {
                 .entry(it.topic_id)
                 .or_default()
                 .push(AcknowledgePartition {
-                    partition_index: it.partition,
+                    partition_index: it.partition.1,
                     acknowledgement_batches: Array::from(batches),
                 });
         }
@@ -186,7 +221,7 @@ impl<'a> ShareSession<'a> {
             group_id: Some(self.group),
             member_id: Some(&self.member),
             share_session_epoch: epoch,
-            is_renew_ack: false,
+            is_renew_ack,
             topics: Array::from(&topics),
         };
         let sent = client.call(&self.broker, &request, |response| {

@@ -8,7 +8,7 @@ use kafka_client::Client;
 use serde_json::json;
 
 /// Timestamps with a special meaning in ListOffsets (KIP-405 and KIP-1005).
-const EARLIEST_LOCAL: i64 = -4;
+pub(crate) const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 
 /// A broker that does not respond fails the command, after the rest was shown.

@@ -33,7 +33,9 @@ pub fn why_not_dynamic(name: &str) -> Option<String> {
         });
     }
     if let Some(key) = in_milliseconds(name) {
-        return Some(format!("`{name}` cannot be changed: set `{key}` instead"));
+        return Some(format!(
+            "`{name}` cannot be changed: set `{key}` instead, in milliseconds or with a unit such as 168h"
+        ));
     }
     let setting = kafka_settings().iter().find(|it| it.key.name == name);
     let is_process_key = PROCESS_KEYS.iter().any(|key| key.name == name);

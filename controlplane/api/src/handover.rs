@@ -15,6 +15,10 @@ use std::str::FromStr;
 
 /// DescribeConfigs returns a [`Handover`] under this key, but only if the request names it.
 pub const CONFIG_KEY: &str = "mirror.handover";
+/// States in the text of a [`Handover`]. Setting [`CONFIG_KEY`] to one of these two moves a promoted
+/// topic into that state.
+pub const PROMOTED: &str = "promoted";
+pub const ROLLED_BACK: &str = "rolled-back";
 /// A line of a report's `waiting` list that starts with this blocks nothing.
 pub const NOTE_PREFIX: &str = "note: ";
 /// The sequence number of an import that also removes offsets that were committed locally.
@@ -214,7 +218,9 @@ impl Progress {
 #[non_exhaustive]
 pub struct Handover {
     pub source_id: TopicId,
+    /// Also true after a rollback.
     pub is_promoted: bool,
+    pub is_rolled_back: bool,
     /// For a compacted topic: the copy had everything that the source had at this time.
     pub current_as_of_ms: i64,
     /// An epoch is negative if the copy's last batch does not tell it.
@@ -227,6 +233,7 @@ impl Handover {
         Handover {
             source_id: record.source_id,
             is_promoted: record.is_promoted(),
+            is_rolled_back: record.is_rolled_back(),
             current_as_of_ms: record.current_as_of_ms,
             cuts: cuts.map(|(key, cut)| (key & !CUT, *cut)).collect(),
         }
@@ -236,7 +243,13 @@ impl Handover {
 impl fmt::Display for Handover {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let id = u128::from_be_bytes(self.source_id.0);
-        let state = if self.is_promoted { "promoted" } else { "copy" };
+        let state = if self.is_rolled_back {
+            ROLLED_BACK
+        } else if self.is_promoted {
+            PROMOTED
+        } else {
+            "copy"
+        };
         write!(f, "{id:032x} {state} {}", self.current_as_of_ms)?;
         let mut cuts = self.cuts.iter();
         cuts.try_for_each(|(number, it)| write!(f, " {number}:{}:{}", it.end, it.source_epoch))
@@ -258,9 +271,12 @@ impl FromStr for Handover {
         };
         let parse = || {
             let mut words = text.split(' ');
+            let source_id = TopicId(u128::from_str_radix(words.next()?, 16).ok()?.to_be_bytes());
+            let state = words.next()?;
             Some(Handover {
-                source_id: TopicId(u128::from_str_radix(words.next()?, 16).ok()?.to_be_bytes()),
-                is_promoted: words.next()? == "promoted",
+                source_id,
+                is_promoted: state == PROMOTED || state == ROLLED_BACK,
+                is_rolled_back: state == ROLLED_BACK,
                 current_as_of_ms: words.next()?.parse().ok()?,
                 cuts: words.map(cut).collect::<Option<_>>()?,
             })

@@ -25,9 +25,9 @@ impl MirrorImage {
         own.map(|(id, topic)| (*id, topic))
     }
 
-    /// Whether only its mirror may change the topic's records and partitions.
+    /// Whether clients may not change the topic's records and partitions.
     pub fn is_read_only(&self, topic: TopicId) -> bool {
-        self.topics.get(&topic).is_some_and(|it| !it.is_promoted())
+        self.topics.get(&topic).is_some_and(|it| !it.is_writable())
     }
 
     pub fn ptr_eq(&self, other: &MirrorImage) -> bool {
@@ -106,8 +106,17 @@ pub struct EmptiedPartition {
 }
 
 impl MirroredTopic {
+    /// Whether the mirror has stopped copying it for good.
     pub fn is_promoted(&self) -> bool {
+        self.is_writable() || self.is_rolled_back()
+    }
+
+    pub fn is_writable(&self) -> bool {
         matches!(self.state, MirrorState::Promoted { .. })
+    }
+
+    pub fn is_rolled_back(&self) -> bool {
+        matches!(self.state, MirrorState::RolledBack { .. })
     }
 }
 
@@ -117,6 +126,10 @@ pub enum MirrorState {
     Draining(Drain),
     /// With the sum of the source's end offsets, unless the promotion was forced.
     Promoted {
+        end_sum: Option<i64>,
+    },
+    /// It was promoted, and a rollback has made it read-only again. From feature level 12 on.
+    RolledBack {
         end_sum: Option<i64>,
     },
 }
@@ -247,6 +260,12 @@ pub enum MirrorChange {
     },
     /// Sorted by topic.
     NoteEmptied(Vec<EmptiedPartition>),
+    /// Makes a promoted topic read-only, or writable again. Its mirror may have been deleted, so the
+    /// mirror's name is ignored. From feature level 12 on.
+    SetRolledBack {
+        topic: TopicId,
+        is_rolled_back: bool,
+    },
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]

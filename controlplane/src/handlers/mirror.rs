@@ -12,6 +12,8 @@ use control_api::calls::{
 use control_api::handover::Reversal;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
+use control_api::level::Level;
+use control_api::message::ControlError;
 use control_api::mirror::{
     Mirror, MirrorChange, MirrorStatus, MirroredTopic, MirroredTopicStatus, NewMirroredTopic,
 };
@@ -23,6 +25,14 @@ use tracing::{info, warn};
 
 impl<B: Backend> Handler<ChangeMirror> for Handlers<B> {
     async fn handle(&self, ChangeMirror { name, change }: ChangeMirror) -> Outcome<ChangeMirror> {
+        if matches!(change, MirrorChange::SetRolledBack { .. })
+            && self.0.meta(|state| state.image().feature_level) < Level::SAFE_DEFAULTS
+        {
+            return Err(ControlError::InvalidRequest(format!(
+                "a rollback needs feature level {}; see `millrace features`",
+                Level::SAFE_DEFAULTS
+            )));
+        }
         let command = MetaCommand::ChangeMirror {
             name: name.clone(),
             change: change.clone(),
@@ -45,6 +55,12 @@ impl<B: Backend> Handler<ChangeMirror> for Handlers<B> {
                 topics = topics.len(),
                 "topics promoted without verification"
             ),
+            MirrorChange::SetRolledBack {
+                topic,
+                is_rolled_back,
+            } => {
+                info!(%topic, is_rolled_back, "changed whether a promoted topic is writable");
+            }
             MirrorChange::Drain { .. }
             | MirrorChange::CancelDrain(_)
             | MirrorChange::SetSourceCluster(_)

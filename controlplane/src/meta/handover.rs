@@ -38,6 +38,28 @@ pub(super) fn store_cuts(change: &mut Change, topic: TopicId, cuts: &[(u32, Last
     }
 }
 
+/// Each partition gets a new leader epoch, so a leader in that epoch knows of the change.
+pub(super) fn set_rolled_back(
+    change: &mut Change,
+    topic: TopicId,
+    is_rolled_back: bool,
+) -> Result<(), ControlError> {
+    let not_promoted = || ControlError::InvalidRequest("the topic was not promoted".to_owned());
+    let known = change.image.mirrors.topics.get(&topic);
+    let mut record = known.cloned().ok_or_else(not_promoted)?;
+    record.state = match record.state {
+        MirrorState::Mirroring | MirrorState::Draining(_) => return Err(not_promoted()),
+        MirrorState::Promoted { end_sum } if is_rolled_back => MirrorState::RolledBack { end_sum },
+        MirrorState::RolledBack { end_sum } if !is_rolled_back => MirrorState::Promoted { end_sum },
+        MirrorState::Promoted { .. } | MirrorState::RolledBack { .. } => return Ok(()),
+    };
+    store(change, topic, record);
+    for number in 0..partition_count(change, topic) {
+        begin_epoch(change, (topic, number), false);
+    }
+    Ok(())
+}
+
 /// A repeated step changes nothing.
 pub(super) fn reverse(
     change: &mut Change,

@@ -20,6 +20,15 @@ pub(super) fn apply(change: &mut Change, name: &str, wanted: &MirrorChange) -> O
     let has_handovers = change.image.feature_level >= Level::HANDOVERS;
     let alteration = wanted.alteration().filter(|_| has_handovers);
     let mut mirror = match (change.image.mirrors.by_name.get(name), wanted) {
+        (
+            _,
+            &MirrorChange::SetRolledBack {
+                topic,
+                is_rolled_back,
+            },
+        ) => {
+            return handover::set_rolled_back(change, topic, is_rolled_back);
+        }
         (Some(known), _) => known.clone(),
         (None, _) if alteration.is_some() => return Err(unknown(name)),
         (
@@ -54,7 +63,7 @@ pub(super) fn apply(change: &mut Change, name: &str, wanted: &MirrorChange) -> O
                 .promoted
                 .retain(|it| change.image.topic(it).is_some());
         }
-        MirrorChange::Create { .. } => {}
+        MirrorChange::Create { .. } | MirrorChange::SetRolledBack { .. } => {}
         MirrorChange::Pause => mirror.is_paused = true,
         MirrorChange::Resume {
             bytes_per_second,
@@ -266,7 +275,8 @@ fn check_new(change: &Change, name: &str) -> Outcome {
 fn delete(change: &mut Change, name: &str, deletes_topics: bool) -> Outcome {
     let mut copies = own_topics(change, name);
     copies.retain(|id| {
-        change.image.mirrors.is_read_only(*id) && change.image.topics.contains_key(id)
+        let record = change.image.mirrors.topics.get(id);
+        record.is_some_and(|it| !it.is_promoted()) && change.image.topics.contains_key(id)
     });
     if !copies.is_empty() && !deletes_topics {
         return Err(invalid(format!(

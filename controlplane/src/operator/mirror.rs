@@ -15,6 +15,7 @@ use control_api::mirror::{
     ImportedOffsets, MirrorChange, MirrorDefinition, MirrorState, MirrorStatus,
     MirroredTopicStatus, NewMirroredTopic,
 };
+use kafka_client::address_of;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -319,6 +320,15 @@ impl<'a> Mirrors<'a> {
             Err(ClientError::Refused(ControlError::InvalidRequest(reason))) => bail!("{reason}"),
             result => result.with_context(|| format!("cannot change mirror {name}")),
         }
+    }
+
+    /// The addresses that the live brokers have registered.
+    pub async fn broker_addresses(&self) -> Result<Vec<String>> {
+        let image = metadata(self.client).await?;
+        let brokers = image.live_brokers();
+        Ok(brokers
+            .map(|it| address_of(&it.host, it.port.into()))
+            .collect())
     }
 
     async fn all(&self) -> Result<Vec<MirrorStatus>> {

@@ -123,6 +123,7 @@ pub(super) fn lags(status: &MirrorStatus) -> BTreeMap<TopicId, u64> {
 fn state_of(status: &MirrorStatus, topic: &MirroredTopicStatus) -> &'static str {
     match topic.record.state {
         MirrorState::Promoted { .. } => "promoted",
+        MirrorState::RolledBack { .. } => "rolled-back",
         _ if !topic.record.stopped.is_empty() => "failed",
         _ if status.mirror.is_paused => "paused",
         MirrorState::Draining(_) => "draining",

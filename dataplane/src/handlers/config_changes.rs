@@ -12,10 +12,14 @@ use crate::request::access::Access;
 use crate::shard::Shard;
 use config_tables::config_key::ConfigType;
 use config_tables::topic_config::{MIN_ISR, check_broker_config, check_topic_config, topic_key};
-use control_api::calls::AlterConfigs;
+use control_api::audit::Change;
+use control_api::calls::{AlterConfigs, ChangeMirror};
+use control_api::handover::{CONFIG_KEY, PROMOTED, ROLLED_BACK};
+use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource};
+use control_api::mirror::MirrorChange;
 use control_api::security::acl::Operation;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use wire::ErrorCode;
@@ -106,6 +110,12 @@ pub(super) async fn alter<I: Io>(
         })
     });
     let (changes, verdicts) = admin::split(planned);
+    if let Some((topic, state)) = as_handover(&changes).filter(|_| !validate_only) {
+        return admin::merge(
+            verdicts,
+            vec![set_handover(shard, access, topic, state).await],
+        );
+    }
     let request = AlterConfigs {
         changes: changes.clone(),
         validate_only,
@@ -125,6 +135,51 @@ pub(super) async fn alter<I: Io>(
     let answers =
         answers.map(|(answer, change)| answer.map_err(|it| reworded(it.into(), &change.resource)));
     admin::merge(verdicts, answers.collect())
+}
+
+/// `millrace mirror rollback` reaches only the brokers, so it sets the state of a topic's handover
+/// as if that were a config.
+fn as_handover(changes: &[ConfigChange]) -> Option<(TopicId, &str)> {
+    let [change] = changes else {
+        return None;
+    };
+    let (ConfigResource::Topic(topic), [ConfigOperation::Set(key, state)]) =
+        (&change.resource, change.operations.as_slice())
+    else {
+        return None;
+    };
+    let is_handover = key == CONFIG_KEY && [PROMOTED, ROLLED_BACK].contains(&state.as_str());
+    (is_handover && !change.replace_all).then_some((*topic, state))
+}
+
+async fn set_handover<I: Io>(
+    shard: &Shard<I>,
+    access: &Access<'_>,
+    topic: TopicId,
+    state: &str,
+) -> Result<(), Refusal> {
+    let image = shard.image();
+    if image.feature_level < Level::SAFE_DEFAULTS {
+        let text = "A rollback requires feature level 12. Upgrade all brokers and controllers, then raise the feature level.";
+        return Err(Refusal::new(ErrorCode::UnsupportedVersion, text));
+    }
+    let call = ChangeMirror {
+        name: String::new(),
+        change: MirrorChange::SetRolledBack {
+            topic,
+            is_rolled_back: state == ROLLED_BACK,
+        },
+    };
+    let result = shard
+        .peers
+        .call_controller(call)
+        .await
+        .map_err(Refusal::from);
+    let name = image.topics.get(&topic).map_or("", |it| &it.name);
+    audit::log(access, &result.as_ref().map_err(|it| it.code), || {
+        Change::new("alter_topic", name, format!("{CONFIG_KEY}={state}"))
+    });
+    result
 }
 
 /// Rejects `min.insync.replicas` for a single broker, as Kafka does. A value that an earlier release stored can be deleted.

@@ -1,6 +1,7 @@
 //! Which configs of a source topic its copy gets.
 
 use config_tables::topic_config::{BATCH_BYTES_MAX, check_topic_config, topic_key};
+use control_api::image::MetadataImage;
 use kafka_client::configs::Config;
 use std::collections::BTreeMap;
 
@@ -20,6 +21,7 @@ pub(super) const FOLLOWED: [&str; 11] = [
     "retention.ms",
 ];
 
+pub(super) const DELETE_RETENTION_MS: &str = "delete.retention.ms";
 const TIMESTAMP_LIMIT: &str = "message.timestamp.difference.max.ms";
 
 #[derive(Debug, Default)]
@@ -98,12 +100,18 @@ fn split_timestamp_limit(source: &[Config]) -> Vec<Config> {
     names.into_iter().filter(is_unset).map(config).collect()
 }
 
-/// A source topic's `delete.retention.ms`, or `None` if the topic is compacted.
-pub(super) fn delete_retention_unless_compacted(source: &[Config]) -> Option<u64> {
-    let value = |name: &str| source.iter().find(|it| it.name == name)?.value.as_deref();
-    let is_compacted = value("cleanup.policy").is_some_and(|it| it.contains("compact"));
-    let retention_ms = value("delete.retention.ms").and_then(|it| it.parse().ok());
-    (!is_compacted).then_some(retention_ms.unwrap_or(0))
+/// A source topic's value of a config.
+pub(super) fn value_of<'a>(source: &'a [Config], name: &str) -> Option<&'a str> {
+    source.iter().find(|it| it.name == name)?.value.as_deref()
+}
+
+/// The `delete.retention.ms` of a topic with these configs here, even if it is not compacted.
+pub(super) fn delete_retention_ms(image: &MetadataImage, own: &BTreeMap<String, String>) -> u64 {
+    static NONE: BTreeMap<String, String> = BTreeMap::new();
+    let defaults = image.broker_configs.get(&None).unwrap_or(&NONE);
+    let own = own.get(DELETE_RETENTION_MS).map(String::as_str);
+    let value = own.or_else(|| default_of(DELETE_RETENTION_MS, defaults));
+    value.and_then(|it| it.trim().parse().ok()).unwrap_or(0)
 }
 
 fn default_of<'a>(name: &str, broker_defaults: &'a BTreeMap<String, String>) -> Option<&'a str> {

@@ -1,9 +1,10 @@
 //! Keeps a cursor for each partition of a mirror that this shard leads, and gives it to the fetcher of its source leader.
 
-use super::configs;
-use super::cursor::{Cursor, Setback};
+use super::configs::{self, DELETE_RETENTION_MS};
+use super::cursor::{Cursor, Setback, SourceRetention};
 use super::fetcher::{self, Exchange, Inbox};
 use super::log_start;
+use super::protection::{self, Exposure};
 use super::source::Source;
 use crate::io::{Instant, Io};
 use crate::partition::routes::PartitionKey;
@@ -12,6 +13,7 @@ use crate::task::pace::Pace;
 use anyhow::{Result, anyhow};
 use control_api::calls::ReportFailure;
 use control_api::failures::FailureKind;
+use control_api::handover::CONFIG_KEY;
 use control_api::ids::TopicId;
 use control_api::mirror::{MirrorChange, MirrorImage, StopReason};
 use kafka_client::Client;
@@ -30,6 +32,17 @@ const FAULTS_MAX: u32 = 4;
 const QUIET_FAILURE_MS: u64 = 10_000;
 const STOPS_PER_CALL_MAX: usize = 10_000;
 const CONFIGS_PER_CALL_MAX: usize = 100;
+/// Within this time, the coordinator copies the source's configs.
+const CONFIGS_DELAY_MS: u64 = 60_000;
+const PROTECTION_INTERVAL_MS: u64 = 5_000;
+
+/// What the source has said about the partitions that wait.
+struct Lookup {
+    metadata: Metadata,
+    /// Of the partitions that are out of range.
+    starts: Offsets,
+    exposure: Exposure,
+}
 
 struct Waiting<I: Io> {
     cursor: Rc<Cursor<I>>,
@@ -53,6 +66,7 @@ struct Copier<I: Io> {
     /// The first and the last time of the current run of failures.
     failing: Option<(Instant, Instant)>,
     log_limit: LogLimit,
+    protection_due: Instant,
 }
 
 pub(super) async fn run<I: Io>(source: Rc<Source<I>>) {
@@ -73,6 +87,7 @@ pub(super) async fn run<I: Io>(source: Rc<Source<I>>) {
         client_turn: 0,
         failing: None,
         log_limit: LogLimit::default(),
+        protection_due: Instant(0),
     };
     while !source.has_ended() {
         copier.plan();
@@ -80,6 +95,7 @@ pub(super) async fn run<I: Io>(source: Rc<Source<I>>) {
             copier.defer(cursor, setback);
         }
         copier.assign_due().await;
+        copier.retire_exposed().await;
         copier.report_stops().await;
         copier.report_failure();
         source.sleep(TICK_MS).await;
@@ -169,11 +185,11 @@ impl<I: Io> Copier<I> {
         if cursor.is_retired.get() {
             return;
         }
-        cursor.gaps_safe_until_ms.set(None);
-        let mut pause_ms = if setback == Setback::OutOfRange {
-            0
-        } else {
-            RETRY_MS
+        cursor.source_retention.set(None);
+        let mut pause_ms = match setback {
+            Setback::OutOfRange => 0,
+            Setback::Exposed => FAULT_RETRY_MS,
+            Setback::Transient | Setback::UnexpectedGap | Setback::Fault(_) => RETRY_MS,
         };
         if let Setback::Fault(reason) = setback {
             // Another broker is asked next time.
@@ -253,7 +269,7 @@ impl<I: Io> Copier<I> {
             self.source.metrics().fetch_failures.inc();
             self.exchange.failure.set(Some(error));
         });
-        if let Ok((metadata, _)) = &found {
+        if let Ok(Lookup { metadata, .. }) = &found {
             self.confirm_deletions(metadata, &ready).await;
         }
         for Waiting {
@@ -262,20 +278,26 @@ impl<I: Io> Copier<I> {
             ..
         } in ready
         {
-            let assigned =
-                found
-                    .as_ref()
-                    .map_err(|()| Setback::Transient)
-                    .and_then(|(metadata, starts)| {
-                        let address = find_leader(metadata, &cursor)?;
-                        if is_out_of_range {
-                            let start = starts.get(&(cursor.topic.clone(), cursor.key.partition));
-                            cursor.find_place(*start.ok_or(Setback::Transient)?)?;
-                        }
-                        Ok(address)
-                    });
+            let assigned = found.as_ref().map_err(|()| Setback::Transient).and_then(
+                |Lookup {
+                     metadata,
+                     starts,
+                     exposure,
+                 }| {
+                    if exposure.includes(&cursor.topic) {
+                        return Err(Setback::Exposed);
+                    }
+                    let address = find_leader(metadata, &cursor)?;
+                    if is_out_of_range {
+                        let start = starts.get(&(cursor.topic.clone(), cursor.key.partition));
+                        cursor.find_place(*start.ok_or(Setback::Transient)?)?;
+                    }
+                    Ok(address)
+                },
+            );
             match assigned {
                 Ok(address) => self.assign(cursor, address),
+                Err(Setback::Exposed) => self.defer(cursor, Setback::Exposed),
                 Err(setback) => {
                     if found.is_ok() && setback == Setback::Transient {
                         let (topic, partition) = (&cursor.topic, cursor.key.partition);
@@ -311,12 +333,51 @@ impl<I: Io> Copier<I> {
         }
     }
 
-    /// The source's leaders, and the log starts of the partitions that are out of range.
-    async fn look_up(&mut self, ready: &[Waiting<I>]) -> Result<(Metadata, Offsets)> {
-        let mut client = match self.client.take() {
-            Some(client) => client,
-            None => self.source.new_client(&mut self.client_turn).await?,
+    async fn take_client(&mut self) -> Result<Client> {
+        match self.client.take() {
+            Some(client) => Ok(client),
+            None => self.source.new_client(&mut self.client_turn).await,
+        }
+    }
+
+    /// The source may begin to protect a topic at any time. Its partitions then get new cursors,
+    /// which wait.
+    async fn retire_exposed(&mut self) {
+        let now = self.source.shard.io.now();
+        if now < self.protection_due || !protection::is_at_risk(&self.source) {
+            return;
+        }
+        self.protection_due = now.after_ms(PROTECTION_INTERVAL_MS);
+        let waiting = BTreeSet::from_iter(self.waiting.iter().map(|it| it.cursor.key));
+        let copying = self
+            .cursors
+            .values()
+            .filter(|it| !waiting.contains(&it.key));
+        let copying = Vec::from_iter(copying.filter(|it| !it.is_retired.get()).cloned());
+        let names = BTreeSet::from_iter(copying.iter().map(|it| it.topic.as_str()));
+        if names.is_empty() {
+            return;
+        }
+        let checking = async {
+            let mut client = self.take_client().await?;
+            let names = Vec::from_iter(names);
+            let exposure = protection::find_exposure(&self.source, &mut client, &names).await?;
+            self.client = Some(client);
+            anyhow::Ok(exposure)
         };
+        match checking.await {
+            Ok(exposure) => {
+                for cursor in copying.iter().filter(|it| exposure.includes(&it.topic)) {
+                    cursor.is_retired.set(true);
+                    self.planned = None;
+                }
+            }
+            Err(error) => self.exchange.failure.set(Some(error)),
+        }
+    }
+
+    async fn look_up(&mut self, ready: &[Waiting<I>]) -> Result<Lookup> {
+        let mut client = self.take_client().await?;
         let names = Vec::from_iter(BTreeSet::from_iter(
             ready.iter().map(|it| it.cursor.topic.as_str()),
         ));
@@ -330,35 +391,52 @@ impl<I: Io> Copier<I> {
             true => Offsets::new(),
             false => client.offsets_at(&lost, EARLIEST).await?,
         };
-        self.explain_gaps(&mut client, ready).await?;
+        let exposure = protection::find_exposure(&self.source, &mut client, &names).await?;
+        self.read_retentions(&mut client, ready).await?;
         self.client = Some(client);
-        Ok((metadata, starts))
+        Ok(Lookup {
+            metadata,
+            starts,
+            exposure,
+        })
     }
 
-    /// Lets cursors pass gaps in topics that the source does not compact. The others wait until the
-    /// coordinator has copied the new `cleanup.policy`.
-    async fn explain_gaps(&self, client: &mut Client, ready: &[Waiting<I>]) -> Result<()> {
-        let waiting = ready.iter().filter(|it| it.has_unexpected_gap);
-        let names = BTreeSet::from_iter(waiting.clone().map(|it| it.cursor.topic.as_str()));
+    /// Tells the cursors that may meet gaps how long the source keeps tombstones. After a pause or
+    /// an outage, the copy's configs are stale.
+    async fn read_retentions(&self, client: &mut Client, ready: &[Waiting<I>]) -> Result<()> {
+        let waiting = ready
+            .iter()
+            .filter(|it| it.has_unexpected_gap || it.cursor.is_compacted());
+        let waiting = Vec::from_iter(waiting.map(|it| &it.cursor));
+        let names = BTreeSet::from_iter(waiting.iter().map(|it| it.topic.as_str()));
         let asked_ms = self.source.shard.io.wall_clock_ms();
-        let mut retentions_ms = BTreeMap::new();
+        let mut retentions = BTreeMap::new();
         for names in Vec::from_iter(names).chunks(CONFIGS_PER_CALL_MAX) {
+            let handovers = client.topic_config_values(names, CONFIG_KEY).await?;
             for (name, found) in client.topic_configs(names).await? {
-                match found {
-                    Ok(found) => retentions_ms.extend(
-                        configs::delete_retention_unless_compacted(&found).map(|ms| (name, ms)),
-                    ),
+                let found = match found {
+                    Ok(found) => found,
                     Err(error) => {
                         let error = error.context(format!("cannot read the configs of {name}"));
                         self.exchange.failure.set(Some(error));
+                        continue;
                     }
-                }
+                };
+                let policy = configs::value_of(&found, "cleanup.policy");
+                let compacts = policy.is_some_and(|it| it.contains("compact"));
+                let ms = configs::value_of(&found, DELETE_RETENTION_MS);
+                let ms = ms.and_then(|it| it.parse().ok()).unwrap_or(0);
+                let valid_ms = if compacts { CONFIGS_DELAY_MS } else { ms };
+                let retention = SourceRetention {
+                    delete_retention_ms: (compacts || !handovers.contains_key(&name)).then_some(ms),
+                    valid_until_ms: asked_ms.saturating_add_unsigned(valid_ms),
+                };
+                retentions.insert(name, retention);
             }
         }
-        for Waiting { cursor, .. } in waiting {
-            let retention_ms = retentions_ms.get(&cursor.topic);
-            let until_ms = retention_ms.map(|ms| asked_ms.saturating_add_unsigned(*ms));
-            cursor.gaps_safe_until_ms.set(until_ms);
+        for cursor in waiting {
+            let retention = retentions.get(&cursor.topic);
+            cursor.source_retention.set(retention.copied());
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 //! The position is the log end. The last batch has its source epoch, or the metadata does if that batch was deleted.
 
 use super::batches::{self, Walk};
+use super::configs;
 use super::epoch::SourceEpoch;
 use super::source::Source;
 use crate::io::{Instant, Io};
@@ -37,8 +38,18 @@ pub(super) enum Setback {
     OutOfRange,
     /// The source has cleaned offsets, but the copy is not compacted. Its config may be stale.
     UnexpectedGap,
+    /// Anybody could read the copy, although the source protects the topic.
+    Exposed,
     /// The partition stops if this happens several times in a row.
     Fault(StopReason),
+}
+
+/// What the source has said about its tombstones. The copy's configs may be older.
+#[derive(Clone, Copy)]
+pub(super) struct SourceRetention {
+    /// `None` if its gaps are those of a mirror, and not of compaction.
+    pub(super) delete_retention_ms: Option<u64>,
+    pub(super) valid_until_ms: i64,
 }
 
 pub(super) struct Cursor<I: Io> {
@@ -61,8 +72,7 @@ pub(super) struct Cursor<I: Io> {
     is_caught_up: Cell<bool>,
     /// The wall clock when that was last true.
     current_as_of_ms: Cell<i64>,
-    /// The source does not compact the topic, so it removes no tombstone before this time.
-    pub(super) gaps_safe_until_ms: Cell<Option<i64>>,
+    pub(super) source_retention: Cell<Option<SourceRetention>>,
     unacknowledged: Cell<Option<(Appended, Level)>>,
     /// In a row.
     pub(super) faults: Cell<u32>,
@@ -89,7 +99,7 @@ impl<I: Io> Cursor<I> {
             source_start: Cell::new(0),
             is_caught_up: Cell::new(false),
             current_as_of_ms: Cell::new(0),
-            gaps_safe_until_ms: Cell::new(None),
+            source_retention: Cell::new(None),
             unacknowledged: Cell::new(None),
             faults: Cell::new(0),
         }
@@ -306,22 +316,18 @@ impl<I: Io> Cursor<I> {
     }
 
     async fn append_all(&self, data: &PartitionData<'_>) -> Result<(), Setback> {
-        let may_miss_tombstones = self.may_miss_tombstones()?;
-        let expects_gaps = self.expects_gaps()?;
+        let gap_setback = self.setback_at_gap()?;
         let (mut walk, mut pace) = (Walk::new(data, self.position()), Pace::default());
         // The end and the source epoch of the dropped batches that have no filler yet.
         let mut dropped = None;
         let outcome = loop {
             let fetched = match walk.next() {
-                Ok(Some(fetched)) if fetched.is_cleaned && may_miss_tombstones => {
-                    break Err(Setback::Fault(StopReason::TombstonesMissed));
-                }
-                Ok(Some(fetched)) if fetched.is_cleaned && !expects_gaps => {
-                    break Err(Setback::UnexpectedGap);
-                }
                 Ok(Some(fetched)) => fetched,
                 other => break other.map(drop).map_err(Setback::Fault),
             };
+            if let Some(setback) = gap_setback.filter(|_| fetched.is_cleaned) {
+                break Err(setback);
+            }
             pace.steps(1 + fetched.batch.bytes.len() / 1024).await;
             let (Range { start, end }, epoch) = (fetched.offsets(), fetched.source_epoch());
             if self.skips_to.get().is_some() {
@@ -348,36 +354,41 @@ impl<I: Io> Cursor<I> {
         outcome
     }
 
-    /// The source's word counts for one response after it expires, so that the copy advances even
-    /// with a `delete.retention.ms` of 0.
-    fn expects_gaps(&self) -> Result<bool, Setback> {
-        let (route, _) = self.writable()?;
-        let now_ms = self.source.shard.io.wall_clock_ms();
-        let until_ms = self.gaps_safe_until_ms.get();
-        self.gaps_safe_until_ms
-            .set(until_ms.filter(|it| now_ms < *it));
-        Ok(until_ms.is_some() || route.config.compaction.is_some())
+    pub(super) fn is_compacted(&self) -> bool {
+        let route = self.source.shard.partitions.topic_with_id(self.key.topic);
+        route.is_some_and(|it| it.config.compaction.is_some())
     }
 
-    /// Whether the source may have removed a tombstone for a record that the copy has.
-    fn may_miss_tombstones(&self) -> Result<bool, Setback> {
-        let (shard, (route, partition)) = (&self.source.shard, self.writable()?);
+    /// Why the copy may not pass cleaned offsets now, if it may not. The source may have removed a
+    /// tombstone there, even if it no longer compacts the topic.
+    fn setback_at_gap(&self) -> Result<Option<Setback>, Setback> {
+        let shard = &self.source.shard;
+        let (route, partition) = self.writable()?;
         let now_ms = shard.io.wall_clock_ms();
         if self.skips_to.get().is_some() || partition.log_end() <= partition.earliest_offset() {
             self.current_as_of_ms.set(now_ms);
         }
-        Ok(route.config.compaction.is_some_and(|compaction| {
-            let stored = shard.with_image(|image| {
-                image
-                    .mirrors
-                    .topics
-                    .get(&self.key.topic)
-                    .map(|it| it.current_as_of_ms)
-            });
+        // It counts for one response after it expires, so that the copy advances even with a
+        // `delete.retention.ms` of 0.
+        let told = self.source_retention.get();
+        self.source_retention
+            .set(told.filter(|it| now_ms < it.valid_until_ms));
+        let told_ms = match told.map(|it| it.delete_retention_ms) {
+            Some(Some(ms)) => ms,
+            _ if route.config.compaction.is_some() => u64::MAX,
+            Some(None) => return Ok(None),
+            None => return Ok(Some(Setback::UnexpectedGap)),
+        };
+        let is_safe = shard.with_image(|image| {
+            let retention_ms =
+                told_ms.min(configs::delete_retention_ms(image, &route.record.configs));
             // A time far in the future came from a wrong clock, and proves nothing.
-            let is_recent = |ms: i64| now_ms.abs_diff(ms) <= compaction.delete_retention_ms;
-            !is_recent(self.current_as_of_ms.get()) && !stored.is_some_and(is_recent)
-        }))
+            let is_recent = |ms: i64| now_ms.abs_diff(ms) <= retention_ms;
+            let stored = image.mirrors.topics.get(&self.key.topic);
+            is_recent(self.current_as_of_ms.get())
+                || stored.is_some_and(|it| is_recent(it.current_as_of_ms))
+        });
+        Ok((!is_safe).then_some(Setback::Fault(StopReason::TombstonesMissed)))
     }
 
     /// Fills the offsets below the source's first batch.

@@ -14,6 +14,7 @@ mod fetcher;
 mod handover;
 mod log_start;
 mod permissions;
+mod protection;
 pub mod selection;
 mod session;
 mod source;

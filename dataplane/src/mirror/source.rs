@@ -138,7 +138,7 @@ impl<I: Io> Source<I> {
     }
 
     /// The file is read for each new client and each fetch connection, so its credentials can be replaced.
-    async fn load_settings(&self) -> Result<Arc<Settings>> {
+    pub(super) async fn load_settings(&self) -> Result<Arc<Settings>> {
         let Some(path) = self.definition.client_config.clone() else {
             return Ok(Arc::default());
         };

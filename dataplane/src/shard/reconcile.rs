@@ -85,7 +85,7 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, same_level: bool) {
     let take = |topic: &TopicRecord| {
         let mut config = TopicConfig::resolve(&topic.configs, &configs);
         if let Some(mirrored) = image.mirrors.topics.get(&topic.id) {
-            config = config.mirrored(mirrored.is_promoted());
+            config = config.mirrored(mirrored.is_writable());
         }
         let known = shard.partitions.topic_with_id(topic.id);
         let same = |known: Rc<TopicRoute<I>>| known.record == *topic && known.config == config;

@@ -68,6 +68,17 @@ impl BatchBuilder {
         value: Option<&[u8]>,
         headers: &[(&str, Option<&[u8]>)],
     ) -> &mut Self {
+        self.record_with_headers(timestamp, key, value, headers)
+    }
+
+    /// As [`BatchBuilder::record`], for header keys that need not be UTF-8.
+    pub fn record_with_headers(
+        &mut self,
+        timestamp: i64,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        headers: &[(impl AsRef<[u8]>, Option<&[u8]>)],
+    ) -> &mut Self {
         let body = &mut self.body;
         body.clear();
         body.push(0);
@@ -77,7 +88,7 @@ impl BatchBuilder {
         write_nullable(body, value);
         write_varlong(body, headers.len() as i64);
         for (key, value) in headers {
-            write_nullable(body, Some(key.as_bytes()));
+            write_nullable(body, Some(key.as_ref()));
             write_nullable(body, *value);
         }
         write_varlong(&mut self.records, body.len() as i64);
@@ -147,7 +158,7 @@ mod tests {
             .clone()
             .map(|header| (header.key, header.value))
             .collect();
-        assert_eq!(headers, [("a", Some(&b"1"[..])), ("b", None)]);
+        assert_eq!(headers, [(&b"a"[..], Some(&b"1"[..])), (b"b", None)]);
         assert_eq!(
             (walked[1].offset_delta, walked[1].value),
             (1, Some(&[7; 300][..]))

@@ -19,8 +19,6 @@ pub enum RecordError {
     WrongLength(i32),
     #[error("a record is shorter than its declared length")]
     LeftOver,
-    #[error("a header key is not UTF-8")]
-    InvalidUtf8,
     #[error("record count mismatch: {counted} declared, {found} found")]
     WrongCount { counted: i32, found: i32 },
     #[error("invalid offset delta {found}, expected {due}")]
@@ -46,7 +44,8 @@ pub struct Headers<'a> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header<'a> {
-    pub key: &'a str,
+    /// It should be UTF-8, but brokers store any bytes.
+    pub key: &'a [u8],
     pub value: Option<&'a [u8]>,
 }
 
@@ -148,7 +147,7 @@ fn read_record<'a>(bytes: &mut Bytes<'a>) -> Result<Record<'a>, RecordError> {
 
 fn read_header<'a>(bytes: &mut Bytes<'a>) -> Result<Header<'a>, RecordError> {
     let len = bytes.varint()?;
-    let key = str::from_utf8(bytes.take(len)?).map_err(|_| RecordError::InvalidUtf8)?;
+    let key = bytes.take(len)?;
     Ok(Header {
         key,
         value: bytes.nullable()?,

@@ -584,9 +584,8 @@ mod tests {
                     );
                     taken += 1;
                 }
-                let refused_for_its_text = iterated == Err(RecordError::InvalidUtf8);
                 assert!(
-                    walked.is_err() || iterated.is_ok() || refused_for_its_text,
+                    walked.is_err() || iterated.is_ok(),
                     "byte {position} ^ {change}"
                 );
             }

@@ -33,7 +33,7 @@ fuzz_target!(|input: (u8, u8, &[u8])| {
                 let _ = header;
             }
         }
-        (Ok(_), Err(error)) => assert_eq!(error, RecordError::InvalidUtf8),
+        (Ok(_), Err(error)) => panic!("the walk accepts what the iterator rejects: {error}"),
         (Err(_), _) => {}
     }
 });

@@ -54,7 +54,12 @@ pub fn decode(batch: &Batch<'_>) -> Vec<Record> {
     let records = RecordIter::new(&payload).map(|record| {
         let record = record.unwrap();
         let headers = record.headers;
-        let headers = headers.map(|it| (it.key.to_owned(), it.value.map(<[u8]>::to_vec)));
+        let text = |key| {
+            str::from_utf8(key)
+                .expect("the tests write text")
+                .to_owned()
+        };
+        let headers = headers.map(|it| (text(it.key), it.value.map(<[u8]>::to_vec)));
         Record {
             offset: header.base_offset + i64::from(record.offset_delta),
             leader_epoch: header.partition_leader_epoch,

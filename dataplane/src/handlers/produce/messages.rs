@@ -16,9 +16,9 @@ pub(super) fn error_message(
         ErrorCode::InvalidRecord if lacks_key => {
             Some("Compacted topic cannot accept message without key")
         }
-        ErrorCode::PolicyViolation if is_mirror => {
-            Some("The topic is a read-only mirror until `millrace mirror promote`")
-        }
+        ErrorCode::PolicyViolation if is_mirror => Some(
+            "The topic is a read-only mirror until `millrace mirror promote`, or was rolled back",
+        ),
         _ => None,
     }
 }

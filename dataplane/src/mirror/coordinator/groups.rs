@@ -184,6 +184,25 @@ impl GroupCopier {
         if starts.is_empty() {
             self.known_shares.remove(group);
         }
+        let unfinished = starts.iter().filter(|(key, it)| {
+            is_final && it.lag > Some(0) && topics.contains_key(key.0.as_str())
+        });
+        let unfinished = Vec::from_iter(unfinished.map(|(key, _)| key.clone()));
+        if !unfinished.is_empty() {
+            let logs = client.log_ranges(&unfinished).await?;
+            let mut logs = logs.iter();
+            let repeating = logs.find(|(key, log)| {
+                starts
+                    .get(*key)
+                    .is_some_and(|it| it.is_partly_finished(log))
+            });
+            problems.extend(repeating.map(|((topic, number), _)| {
+                format!(
+                    "share group {group} would repeat records of {topic}-{number}, because only its \
+                     start offset moves; let it finish that partition"
+                )
+            }));
+        }
         let starts = starts.into_iter().filter(|(_, it)| it.start >= 0);
         let commits = starts.map(|(key, it)| {
             // Kafka's start offset trails the last acknowledgements. The end was read before the lag.

@@ -18,6 +18,7 @@ use self::promotion::Promoter;
 use self::round::Round;
 use self::security::Findings;
 use super::permissions::Ownership;
+use super::protection::{self, Exposure};
 use super::selection::Selection;
 use super::source::Source;
 use crate::coordination::ownership::{check_coordinator, home_of};
@@ -159,6 +160,12 @@ impl<I: Io> Coordinator<I> {
             None => source.new_client(&mut self.client_turn).await?,
         };
         let metadata = source.metadata(&mut client, None).await?;
+        let exposure = self.find_exposure(&mut client).await?;
+        if let Exposure::Everything = exposure {
+            // A new mirror has no source cluster yet, so `mirror create` removes it again.
+            report.problems.extend(exposure.problem());
+            return Ok(());
+        }
         if source.with_record(|it| it.source_cluster_id.is_empty()) == Some(true) {
             source
                 .change(MirrorChange::SetSourceCluster(
@@ -167,6 +174,7 @@ impl<I: Io> Coordinator<I> {
                 .await?;
         }
         let is_paused = source.with_record(|it| it.is_paused).unwrap_or(true);
+        let mut has_new_topics = false;
         if !is_paused
             && topics::add_missing(
                 &source,
@@ -178,10 +186,21 @@ impl<I: Io> Coordinator<I> {
             .await?
         {
             internal_client::refresh_metadata(&source.shard).await?;
+            has_new_topics = true;
         }
         let lacks_topics = !report.problems.is_empty();
         if !is_paused {
+            let may_lack_acls = has_new_topics || exposure.problem().is_some();
+            if may_lack_acls {
+                self.settings_due = Instant(0);
+            }
             self.copy_settings(&mut client, &metadata, &selection).await;
+            if may_lack_acls && protection::is_at_risk(&source) {
+                internal_client::refresh_metadata(&source.shard).await?;
+                report
+                    .problems
+                    .extend(self.find_exposure(&mut client).await?.problem());
+            }
             report
                 .problems
                 .extend(self.settings.problems.iter().cloned());
@@ -238,6 +257,14 @@ impl<I: Io> Coordinator<I> {
         Ok(())
     }
 
+    async fn find_exposure(&self, client: &mut Client) -> Result<Exposure> {
+        let image = self.source.shard.image();
+        let topics = image.mirrors.topics_of(&self.source.name);
+        let copies = topics.filter(|(_, it)| !it.is_promoted());
+        let names = copies.filter_map(|(id, _)| Some(image.topics.get(&id)?.name.as_str()));
+        protection::find_exposure(&self.source, client, &Vec::from_iter(names)).await
+    }
+
     async fn copy_settings(
         &mut self,
         client: &mut Client,
@@ -251,8 +278,14 @@ impl<I: Io> Coordinator<I> {
         }
         self.settings_due = now.after_ms(SETTINGS_INTERVAL_MS);
         let mut findings = Findings::default();
-        let configs =
-            topics::follow_configs(source, client, metadata, &mut findings.problems).await;
+        let configs = topics::follow_configs(
+            source,
+            client,
+            metadata,
+            &self.tracker.keeping_up,
+            &mut findings.problems,
+        )
+        .await;
         let configs = configs.map(|failed| findings.blocked_topics = failed);
         let image = source.shard.image();
         let ownership = Ownership::new(&image, &source.name, selection);

@@ -1,16 +1,20 @@
-//! Follows the lag over time: how long the copy still takes, and how recent the copies of compacted topics are.
+//! Follows the lag over time: how long the copy still takes, and how recent the copies are.
 
 use super::round::{Round, Topic};
 use crate::io::{Instant, Io};
 use crate::mirror::source::Source;
 use control_api::ids::TopicId;
 use control_api::mirror::{MirrorChange, Progress};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The time left follows from this many rounds.
 const SAMPLES_MAX: usize = 12;
 /// A topic's time is stored this often within its `delete.retention.ms`.
 const NOTES_PER_RETENTION: u64 = 16;
+/// The same for a topic that is not compacted. The source may compact it later.
+const UNCOMPACTED_NOTE_MS: u64 = 3_600_000;
+/// A copy that has what the source had this long ago is keeping up.
+const KEEPING_UP_MS: i64 = 15_000;
 /// A topic with lag that has not advanced for this long is a problem.
 const STALL_MS: u64 = 30_000;
 const NOTES_PER_CALL_MAX: usize = 10_000;
@@ -18,7 +22,9 @@ const NOTES_PER_CALL_MAX: usize = 10_000;
 #[derive(Default)]
 pub(super) struct Tracker {
     lags: VecDeque<(Instant, u64)>,
-    /// For each compacted topic, a time and the source's ends at that time, until the copy reaches them.
+    /// The topics that were keeping up in the last round.
+    pub(super) keeping_up: BTreeSet<TopicId>,
+    /// For each topic, a time and the source's ends at that time, until the copy reaches them.
     targets: BTreeMap<TopicId, (i64, Vec<Option<i64>>)>,
     /// For each topic with lag, the sum of its ends here, and since when that is so.
     positions: BTreeMap<TopicId, (i64, Instant)>,
@@ -42,9 +48,7 @@ impl Tracker {
                 .change(MirrorChange::NoteCurrent(notes.to_vec()))
                 .await
             {
-                problems.push(format!(
-                    "cannot store how recent the compacted topics are: {error}"
-                ));
+                problems.push(format!("cannot store how recent the copies are: {error}"));
             }
         }
         Progress {
@@ -115,11 +119,11 @@ impl Tracker {
 
     fn find_current<I: Io>(&mut self, source: &Source<I>, round: &Round) -> Vec<(TopicId, i64)> {
         let (mut old, mut notes) = (std::mem::take(&mut self.targets), Vec::new());
+        self.keeping_up.clear();
         for topic in round.topics.iter().filter(|it| !it.record.is_promoted()) {
             let route = source.shard.partitions.topic_with_id(topic.id);
-            let Some(compaction) = route.and_then(|it| it.config.compaction) else {
-                continue;
-            };
+            let compaction = route.and_then(|it| it.config.compaction);
+            let note_ms = compaction.map(|it| it.delete_retention_ms / NOTES_PER_RETENTION);
             let latest = (round.started_ms, topic.source_ends.clone());
             let pending = old
                 .remove(&topic.id)
@@ -129,10 +133,13 @@ impl Tracker {
                 .flatten()
                 .find(|it| topic.has_reached(&it.1));
             let reached_ms = reached.map(|it| it.0);
+            if reached_ms.is_some_and(|ms| round.started_ms - ms <= KEEPING_UP_MS) {
+                self.keeping_up.insert(topic.id);
+            }
             let due_ms = topic
                 .record
                 .current_as_of_ms
-                .saturating_add_unsigned(compaction.delete_retention_ms / NOTES_PER_RETENTION);
+                .saturating_add_unsigned(note_ms.unwrap_or(UNCOMPACTED_NOTE_MS));
             notes.extend(
                 reached_ms
                     .filter(|ms| *ms > due_ms)

@@ -47,10 +47,6 @@ pub(super) async fn copy_acls<I: Io>(
     };
     let has_authorizer = at_source.is_some();
     let at_source = at_source.unwrap_or_default();
-    if !at_source.is_empty() && source.shard.security.authorizer.is_none() {
-        let note = "this cluster has no authorizer, so the source's ACLs have no effect here";
-        findings.notes.push(note.to_owned());
-    }
     let mut wanted = BTreeSet::new();
     for acl in &at_source {
         if ownership.owns(&acl.pattern) || image.security.has_acl(acl) {

@@ -2,7 +2,7 @@
 
 use super::round::source_has;
 use crate::io::Io;
-use crate::mirror::configs::{self, FOLLOWED, Translation};
+use crate::mirror::configs::{self, DELETE_RETENTION_MS, FOLLOWED, Translation};
 use crate::mirror::selection::Selection;
 use crate::mirror::source::Source;
 use anyhow::{Context, Result};
@@ -192,6 +192,7 @@ pub(super) async fn follow_configs<I: Io>(
     source: &Source<I>,
     client: &mut Client,
     metadata: &Metadata,
+    keeping_up: &BTreeSet<TopicId>,
     problems: &mut Vec<String>,
 ) -> Result<BTreeSet<String>> {
     let image = source.shard.image();
@@ -210,9 +211,19 @@ pub(super) async fn follow_configs<I: Io>(
             let Some(local) = image.topic(name) else {
                 continue;
             };
-            failed.remove(name);
+            // A longer retention would hide that the source may already have removed tombstones.
+            let retention_ms = configs::delete_retention_ms(&image, &local.configs);
+            let record = image.mirrors.topics.get(&local.id);
+            let now_ms = source.shard.io.wall_clock_ms();
+            let keeps_retention = !keeping_up.contains(&local.id)
+                && record.is_some_and(|it| now_ms.abs_diff(it.current_as_of_ms) > retention_ms)
+                && configs::delete_retention_ms(&image, &wanted.configs) > retention_ms;
+            if !keeps_retention {
+                failed.remove(name);
+            }
             let differing = FOLLOWED
                 .into_iter()
+                .filter(|key| !(keeps_retention && *key == DELETE_RETENTION_MS))
                 .filter(|key| local.configs.get(*key) != wanted.configs.get(*key));
             let operations = Vec::from_iter(differing.map(|key| match wanted.configs.get(key) {
                 Some(value) => ConfigOperation::Set(key.to_owned(), value.clone()),
