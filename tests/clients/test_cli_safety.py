@@ -164,6 +164,7 @@ def test_windows_text_is_produced_as_it_is_meant(topic, encoding):
     output("topic", "create", topic)
     output("topic", "produce", topic, "-K", ":", "-Z", stdin=saved("é:\r\nb:a\rb\r\n"))
     output("topic", "produce", topic, "-f", "json", stdin=saved('{"key": "c", "value": "\u010a"}\r\n'))
+    assert "CR alone" in error("topic", "produce", topic, stdin=saved("a\rb\r"))
     assert pairs(topic) == [("é", None), ("b", "a\rb"), ("c", "\u010a")]
 
 

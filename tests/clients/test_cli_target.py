@@ -73,7 +73,6 @@ def ids(shell, home):
         (f"{LOCAL_CONTROLLERS} {TRIM}", "local"),
         (f"{LOCAL_CONTROLLERS} {UNCORDON}", "local"),
         (f"MILLRACE_CONTROLLERS=localhost:12092 {TRIM}", "local"),
-        (f"XDG_CONFIG_HOME=none {TRIM}", "local"),
         (f"{REMOTE_CONTROLLERS} {TRIM} -b {LOCAL}", "local"),
         (f"MILLRACE_CLIENT_PROFILE=remote {TRIM} -b {LOCAL}", "local"),
         (f"{LOCAL_CONTROLLERS} MILLRACE_BOOTSTRAP= {TRIM} --profile remote", "remote"),
@@ -86,6 +85,11 @@ def test_a_change_names_its_one_cluster(shell, ids, line, name):
     done = shell(line)
     assert done.stderr.startswith(f"millrace: using cluster {ids[name]} at ")
     assert ids[name] not in done.stdout
+
+
+def test_without_a_profile_one_of_several_local_clusters_is_read_but_not_changed(shell, ids):
+    assert ids["local"] in shell("XDG_CONFIG_HOME=none millrace cluster status --json").stdout
+    assert "more than one cluster could be meant" in shell(f"XDG_CONFIG_HOME=none {TRIM}", 1).stderr
 
 
 @pytest.mark.parametrize(

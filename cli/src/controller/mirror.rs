@@ -7,7 +7,7 @@ use super::mirror_failback::{self, Clusters, ReverseOptions, RollbackOptions};
 use crate::client_options::BrokerOptions;
 use crate::confirm::Confirmation;
 use crate::model::records::{RecordCount, name_all};
-use crate::target::{Access, Brokers, Identity, Sources};
+use crate::target::{Access, Identity, Sources};
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use control_api::mirror::{MirrorChange, MirrorDefinition, MirrorFilter};
@@ -418,7 +418,7 @@ pub(super) fn run(command: Command, sources: &Sources) -> Result<ExitCode> {
             with_mirrors(target.ask, async |it| {
                 let name = &target.name;
                 if delete_topics {
-                    let effect = describe_deletion(&it, name, &brokers, &cluster).await?;
+                    let effect = describe_deletion(&it, name, &brokers, &cluster).await;
                     confirmation.ask(&cluster, &effect)?;
                 }
                 let change = MirrorChange::Delete {
@@ -437,12 +437,17 @@ async fn describe_deletion(
     name: &str,
     options: &BrokerOptions,
     cluster: &Identity,
-) -> Result<String> {
-    let status = mirrors.find(name).await?;
-    let copies = status.topics.iter().filter(|it| !it.record.is_promoted());
-    let topics = Vec::from_iter(copies.map(|it| it.name.as_str()));
+) -> String {
+    let mut topics = Vec::new();
     let counting = async {
-        let mut brokers: Brokers = options.load()?;
+        let copies = mirrors.find(name).await?.topics.into_iter();
+        topics.extend(
+            copies
+                .filter(|it| !it.record.is_promoted())
+                .map(|it| it.name),
+        );
+        let topics = Vec::from_iter(topics.iter().map(String::as_str));
+        let mut brokers = options.load()?;
         if brokers.addresses.is_empty() {
             brokers.addresses = mirrors.broker_addresses().await?;
             ensure!(!brokers.addresses.is_empty(), "no broker is live");
@@ -456,11 +461,9 @@ async fn describe_deletion(
             RecordCount::of_topics(&mut client, &topics).await
         })
     };
-    Ok(format!(
-        "deletes the copies of mirror {name} that are not promoted: {} with {}",
-        name_all("topic", &topics),
-        RecordCount::describe(counting.await)
-    ))
+    let records = RecordCount::describe(counting.await);
+    let topics = name_all("topic", &topics);
+    format!("deletes the copies of mirror {name} that are not promoted: {topics} with {records}")
 }
 
 fn apply(target: Target, change: MirrorChange, done: &str) -> Result<Answer> {

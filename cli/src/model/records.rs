@@ -54,6 +54,7 @@ pub(crate) fn name_all(noun: &str, names: &[impl AsRef<str>]) -> String {
     let mut shown = Vec::from_iter(names.iter().take(NAMES_SHOWN_MAX).map(AsRef::as_ref));
     shown.extend((names.len() > NAMES_SHOWN_MAX).then_some("..."));
     match shown.as_slice() {
+        [] => format!("no {noun}"),
         [only] => format!("{noun} {only}"),
         _ => format!("{} {noun}s ({})", names.len(), shown.join(", ")),
     }

@@ -13,6 +13,7 @@ pub(super) struct Lines {
     input: BufReader<Box<dyn Read>>,
     delimiter: Delimiter,
     removes_cr: bool,
+    has_seen_delimiter: bool,
     line: Vec<u8>,
 }
 
@@ -33,6 +34,7 @@ impl Lines {
             input: BufReader::with_capacity(INPUT_BUFFER_BYTES, input),
             removes_cr: is_text && delimiter.is_none(),
             delimiter: delimiter.cloned().unwrap_or_else(Delimiter::newline),
+            has_seen_delimiter: false,
             line: Vec::new(),
         })
     }
@@ -64,6 +66,11 @@ impl Lines {
         if line.is_empty() {
             return Ok(None);
         }
+        self.has_seen_delimiter |= line.ends_with(delimiter);
+        ensure!(
+            self.has_seen_delimiter || !self.removes_cr || !line.trim_ascii_end().contains(&b'\r'),
+            r"the lines end with a CR alone; add -D '\r', or --binary if this is one value"
+        );
         let line = line.strip_suffix(delimiter).unwrap_or(line);
         let without_cr = line.strip_suffix(b"\r").filter(|_| self.removes_cr);
         Ok(Some(without_cr.unwrap_or(line)))
