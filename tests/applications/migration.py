@@ -179,7 +179,8 @@ def migrate(source: real.KafkaCluster, cluster: Cluster, directory: Path, blocks
 
     assert re.search(r"user +mirror +not copied", shell(cluster, check))
     with load(kafka):
-        shell(cluster, create)
+        # Kafka has an authorizer, and this cluster has none.
+        shell(cluster, f"{create.rstrip()} --no-acls")
         kafka.create("added")
         kafka.produce("added", orders(0, 30))
         kill_leaders(source, cluster)

@@ -239,7 +239,7 @@ def test_transactions(book):
     hanging.produce("payments", "again", partition=0)
     hanging.commit_transaction(60)
     wait_until(lambda: book.output("topic", "consume", "payments", "-e", "--read-committed") == "committed\nagain\n", "the marker")
-    assert book.output("topic", "consume", "payments", "-e") == "committed\naborted\nhanging\nagain\n"
+    assert book.output("topic", "consume", "payments", "-e", "--read-uncommitted") == "committed\naborted\nhanging\nagain\n"
 
 
 def test_the_benchmark_and_the_smoke_tests_log_in(book):

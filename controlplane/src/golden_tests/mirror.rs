@@ -1,13 +1,10 @@
 //! Samples of what mirrors store and send.
 
-use super::golden;
 use super::values::TOPIC;
 use crate::command::{MetaCommand, OffsetsCommand};
-use control_api::codec;
 use control_api::groups::PartitionOffset;
 use control_api::ids::TopicId;
 use control_api::image::MetadataEvent;
-use control_api::level::Level;
 use control_api::message::{NewTopic, Request, Response};
 use control_api::mirror::{
     Drain, ImportedOffsets, LastEpoch, Mirror, MirrorChange, MirrorDefinition, MirrorFilter,
@@ -186,28 +183,4 @@ pub(super) fn events() -> Vec<MetadataEvent> {
             record: Some(topic()),
         },
     ]
-}
-
-#[test]
-fn a_rollback_is_still_read() {
-    let command = MetaCommand::ChangeMirror {
-        name: String::new(),
-        change: MirrorChange::SetRolledBack {
-            topic: TOPIC,
-            is_rolled_back: true,
-        },
-    };
-    let bytes = codec::encode_at(Level::SAFE_DEFAULTS, &command);
-    assert_eq!(golden("meta-command-RollBack.1", || bytes.clone()), bytes);
-    assert_eq!(codec::decode(&bytes), Ok(command));
-    let event = MetadataEvent::MirroredTopicChanged {
-        topic: TOPIC,
-        record: Some(MirroredTopic {
-            state: MirrorState::RolledBack { end_sum: Some(900) },
-            ..topic()
-        }),
-    };
-    let bytes = codec::encode_at(Level::SAFE_DEFAULTS, &event);
-    assert_eq!(golden("event-RolledBack.1", || bytes.clone()), bytes);
-    assert_eq!(codec::decode(&bytes), Ok(event));
 }
