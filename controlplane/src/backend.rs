@@ -6,8 +6,8 @@ use crate::member::node_of;
 use crate::meta::MetaState;
 use crate::node::Node;
 use crate::offsets::OffsetsState;
-use crate::quorum::change;
-use crate::{levels, settings};
+use crate::quorum::{change, formation};
+use crate::{clock, levels, settings};
 use control_api::calls::QuorumProgress;
 use control_api::level::Levels;
 use control_api::message::{ControlError, QuorumChange, QuorumStatus, RaftGroupStatus, Response};
@@ -22,6 +22,10 @@ impl Backend for Arc<Node> {
 
     fn now(&self) -> Duration {
         Node::now(self)
+    }
+
+    fn host_clock_ms(&self) -> i64 {
+        clock::wall_clock_ms().cast_signed()
     }
 
     fn settings(&self) -> BTreeMap<String, String> {
@@ -85,6 +89,10 @@ impl Backend for Arc<Node> {
             RaftGroup::Meta => self.meta.quorum(),
             RaftGroup::Offsets => self.offsets.quorum(),
         }
+    }
+
+    async fn init_quorum(&self) -> Result<QuorumProgress, ControlError> {
+        formation::init(self).await
     }
 
     async fn change_quorum(

@@ -98,6 +98,7 @@ pub enum MetaCommand {
     RaiseFeatureLevel(Level),
     /// It is gone for good. Refused while it is in service.
     UnregisterBroker(RegisteredBroker),
+    AdmitBroker(BrokerId),
     /// A broker has the in-sync sets of partitions changed that it leads.
     AlterPartitions {
         broker: RegisteredBroker,
@@ -167,6 +168,7 @@ formats! {
         137 AllocateProducerIds(RegisteredBroker),
         138 RaiseFeatureLevel(Level),
         139 UnregisterBroker(RegisteredBroker),
+        228 AdmitBroker(BrokerId),
         140 AlterPartitions { broker: RegisteredBroker, changes: Vec<InSyncChange> },
         141 ElectLeaders { partitions: Option<Vec<(TopicId, u32)>>, unclean: bool },
         142 ReassignPartitions(Vec<Reassignment>),
@@ -210,6 +212,7 @@ impl Command for MetaCommand {
             | MetaCommand::AllocateProducerIds(_)
             | MetaCommand::RaiseFeatureLevel(_) => Level(1),
             MetaCommand::UnregisterBroker(_) => Level(2),
+            MetaCommand::AdmitBroker(_) => Level::SAFE_DEFAULTS,
             MetaCommand::AlterPartitions { .. }
             | MetaCommand::ElectLeaders { .. }
             | MetaCommand::ReassignPartitions(_) => Level(3),

@@ -42,16 +42,25 @@ pub struct NodeConfig {
 pub struct NodeOptions {
     /// The most series in each metric that is by partition, or by group and topic.
     pub metrics_series_max: usize,
-    /// The caller knows that no earlier cluster has this controller as a member. A single
-    /// controller then forms its cluster without waiting to be contacted.
-    pub is_new_cluster: bool,
+    pub formation: Formation,
+}
+
+/// When controllers with empty data directories form a new cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Formation {
+    /// At `quorum init`.
+    OnRequest,
+    /// Unless an existing cluster contacts them first.
+    Automatic,
+    /// The caller knows that no earlier cluster has this controller as a member.
+    AtOnce,
 }
 
 impl Default for NodeOptions {
     fn default() -> Self {
         NodeOptions {
             metrics_series_max: 50_000,
-            is_new_cluster: false,
+            formation: Formation::OnRequest,
         }
     }
 }

@@ -21,6 +21,7 @@ use crate::config::Peers;
 use crate::member::{disk_text, parse_disk, random_disk};
 use crate::raft::log::LogStore;
 use anyhow::{Context, bail};
+use process_support::data_files::check_access;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -28,7 +29,7 @@ use std::path::{Path, PathBuf};
 
 /// First line of the identity file.
 const IDENTITY_FORMAT: &str = "millrace-controller 3";
-const IDENTITY_FILE: &str = "identity";
+pub(crate) const IDENTITY_FILE: &str = "identity";
 const NEW_IDENTITY_FILE: &str = "identity.new";
 const RESTORING_FILE: &str = "restoring";
 pub(crate) const REMEDY: &str = "to replace a corrupt directory, start with an empty one while the other controllers have a majority, or else restore a backup";
@@ -48,6 +49,7 @@ impl DataDirectory {
         let shown = path.display();
         fs::create_dir_all(path)
             .with_context(|| format!("cannot create data directory {shown}"))?;
+        check_access(path)?;
         let lock = lock(path)?;
         if path.join(RESTORING_FILE).exists() {
             bail!(

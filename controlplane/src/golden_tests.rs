@@ -34,6 +34,7 @@ mod quorum;
 mod recovery;
 mod replica_health;
 mod replica_state;
+mod safe_defaults;
 mod security;
 mod share;
 mod storage_health;
@@ -110,6 +111,7 @@ fn every_version_of_everything_is_still_read() {
             tiering::requests(),
             share::requests(),
             mirror::requests(),
+            safe_defaults::requests(),
         ]
         .concat(),
         &mut known,
@@ -126,13 +128,16 @@ fn every_version_of_everything_is_still_read() {
             recovery::responses(),
             vec![tiering::response(), mirror::response()],
             share::responses(),
+            safe_defaults::responses(),
         ]
         .concat(),
         &mut known,
     );
-    let all_events = events()
-        .into_iter()
-        .chain([group_event(), replica_state::event()]);
+    let all_events = events().into_iter().chain([
+        group_event(),
+        replica_state::event(),
+        safe_defaults::event(),
+    ]);
     let all_events = all_events
         .chain(security::events())
         .chain(tiering::events())
@@ -156,6 +161,7 @@ fn every_version_of_everything_is_still_read() {
             balancing::commands(),
             tiering::commands(),
             mirror::commands(),
+            vec![safe_defaults::command()],
         ]
         .concat(),
         &mut known,
@@ -201,6 +207,7 @@ fn every_version_of_everything_is_still_read() {
             recovery::STATE,
             balancing::STATE,
             partial_failures::STATE,
+            safe_defaults::STATE,
         ]
         .map(str::to_owned),
     );
@@ -209,6 +216,7 @@ fn every_version_of_everything_is_still_read() {
     known.extend([OWNER_REPORTS, OWNER_SECTIONS].map(str::to_owned));
     known.extend([packed_ids::PACKING, packed_ids::STATE].map(str::to_owned));
     known.extend(quorum_changes().into_iter().map(|(file, _)| file));
+    known.extend(["meta-command-RollBack.1", "event-RolledBack.1"].map(str::to_owned));
     // Those of a partition's log, its remote tier and the journal are the data plane's.
     let is_ours = |name: &str| {
         !["log-", "tiered-", "journal-", "backup-"]
@@ -283,6 +291,32 @@ fn the_sections_of_level_11_are_still_read() {
     let bytes = codec::encode_at(Level::PARTIAL_FAILURES, &state);
     assert_eq!(golden(partial_failures::STATE, || bytes.clone()), bytes);
     assert_eq!(codec::decode(&bytes), Ok(state));
+}
+
+#[test]
+fn the_sections_of_level_12_are_still_read() {
+    let mut image = image();
+    image.feature_level = Level::SAFE_DEFAULTS;
+    let before = image.digest();
+    let growth = image.apply(image.position(), &[safe_defaults::event()]);
+    assert_eq!(before.wrapping_add(growth), image.digest());
+    let state = MetaState::of(image).with_removed_broker(values::BROKER);
+    let bytes = codec::encode_at(Level::SAFE_DEFAULTS, &state);
+    assert_eq!(golden(safe_defaults::STATE, || bytes.clone()), bytes);
+    assert_eq!(codec::decode(&bytes), Ok(state));
+}
+
+#[test]
+fn heartbeats_below_level_12_are_written_as_before() {
+    let level = Level::PARTIAL_FAILURES;
+    let mut requests = requests().into_iter();
+    let request = requests.find(|it| matches!(it, Request::Heartbeat(_)));
+    let bytes = codec::encode_at(level, &request.unwrap());
+    assert_eq!(bytes, golden("request-Heartbeat.1", Vec::new));
+    let mut responses = responses().into_iter();
+    let response = responses.find(|it| matches!(it, Response::Heartbeat(_)));
+    let bytes = codec::encode_at(level, &response.unwrap());
+    assert_eq!(bytes, golden("response-Heartbeat.1", Vec::new));
 }
 
 /// They are of one kind, so one file of that kind does not show them all.

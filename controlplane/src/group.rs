@@ -26,6 +26,8 @@ use openraft::error::ForwardToLeader;
 use openraft::{Instant, RaftMetrics, ReadPolicy, ServerState, SnapshotPolicy};
 use prometheus::{Histogram, HistogramOpts};
 use std::collections::{BTreeSet, HashMap};
+use std::io::{self, ErrorKind};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -85,6 +87,17 @@ fn damaged(config: &NodeConfig) -> String {
     format!("data directory {shown} is corrupt or was written by a newer version ({remedy})")
 }
 
+/// An error of the operating system, such as a denied permission, says nothing about the contents.
+fn open_error(config: &NodeConfig, directory: &Path, error: io::Error) -> anyhow::Error {
+    let is_of_system = error.raw_os_error().is_some() && error.kind() != ErrorKind::NotFound;
+    let context = if is_of_system || error.kind() == ErrorKind::PermissionDenied {
+        format!("cannot open the files in {}", directory.display())
+    } else {
+        damaged(config)
+    };
+    anyhow::Error::new(error).context(context)
+}
+
 /// A group's files, opened and found to be in order.
 pub(crate) struct GroupFiles<M: Machine> {
     id: u8,
@@ -102,10 +115,10 @@ impl<M: Machine> GroupFiles<M> {
     ) -> anyhow::Result<Self> {
         let directory = &data.group(group_name(id));
         let name = group_name(id);
-        let damaged = || damaged(config);
+        let failed = |error| open_error(config, directory, error);
         let times = Times::new(name)?;
-        let log = LogStore::open_within(&directory.join("log"), config.memory_bytes)
-            .with_context(damaged)?;
+        let log =
+            LogStore::open_within(&directory.join("log"), config.memory_bytes).map_err(failed)?;
         let log = log.timed(times.flush.clone()).with_reserve(reserve);
         anyhow::ensure!(
             log.is_of(&disk_text(data.disk)),
@@ -114,9 +127,9 @@ impl<M: Machine> GroupFiles<M> {
             group_name(id),
             crate::data::REMEDY
         );
-        let snapshots = SnapshotStore::open(directory).with_context(damaged)?;
+        let snapshots = SnapshotStore::open(directory).map_err(failed)?;
         let snapshots = snapshots.with_reserve(reserve);
-        let applier = Applier::open(snapshots, identity.level.clone()).with_context(damaged)?;
+        let applier = Applier::open(snapshots, identity.level.clone()).map_err(failed)?;
         Ok(GroupFiles {
             id,
             times,

@@ -1,5 +1,6 @@
 //! `/metrics`, `/healthz`, `/readyz` and `/readyz/in-sync`.
 
+use crate::handlers::Handlers;
 use crate::metrics::{groups, topics};
 use crate::node::Node;
 use crate::offsets::view::GroupView;
@@ -60,6 +61,8 @@ fn render(renderer: &Renderer, source: OffsetSource) -> prometheus::Result<Strin
     let groups = (&node.meta, &node.offsets);
     let mut page = node.metrics.render(groups, live, now)?;
     crate::metrics::disk::render(&mut page, node.reserve.state())?;
+    let clocks = Handlers(Arc::clone(node)).clock_status();
+    crate::metrics::clock::render(&mut page, &clocks.unwrap_or_default())?;
     if node.offsets.require_leader().is_ok() {
         let image = node.meta.shared.read(|state| state.image().clone());
         let ends = node.log_ends.known(&image);
@@ -98,6 +101,10 @@ async fn readyz(State(node): State<Arc<Node>>) -> (StatusCode, &'static str) {
         .shared
         .read(|state| !state.image().cluster_id.is_empty());
     match (meta && offsets, formed) {
+        _ if node.meta.memory.is_blank() => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "not ready: the data directory is empty. Mount its disk, wait for the other controllers, or form a new cluster with `millrace quorum init`\n",
+        ),
         (true, true) => (StatusCode::OK, "ready\n"),
         (true, false) => (
             StatusCode::SERVICE_UNAVAILABLE,

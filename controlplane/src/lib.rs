@@ -9,11 +9,13 @@ mod backend;
 pub mod backup;
 mod balance;
 mod clock;
+mod clock_tracker;
 pub mod command;
 pub mod config;
 #[cfg(test)]
 mod crash_tests;
 mod data;
+mod data_watch;
 mod deaths;
 mod descriptors;
 #[cfg(test)]

@@ -113,3 +113,6 @@ const _: () = {
         "one filter must be able to visit every pattern and entry"
     );
 };
+
+/// How long a clock may be wrong after a start or a jump before it is believed.
+pub(crate) const CLOCK_GRACE: Duration = Duration::from_secs(600);

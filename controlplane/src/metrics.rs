@@ -3,6 +3,7 @@
 //! Counters are kept as things happen; everything that can be read off the node is read when it is asked for.
 
 pub(crate) mod budget;
+pub(crate) mod clock;
 pub(crate) mod disk;
 mod group_lag;
 pub(crate) mod groups;

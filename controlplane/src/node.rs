@@ -1,11 +1,12 @@
 //! What all tasks of a controller share, and nothing that runs: that is above it ([`crate::running`]).
 
+use crate::clock::wall_clock_ms;
 use crate::config::NodeConfig;
 use crate::group::Group;
 use crate::handlers::{HandlerConfig, HandlerState, PageLimits};
 use crate::identity::Identity;
 use crate::lags::LogEnds;
-use crate::limits::{IMAGES_IN_FLIGHT_MAX, SCANS_MAX};
+use crate::limits::{CLOCK_GRACE, IMAGES_IN_FLIGHT_MAX, SCANS_MAX};
 use crate::meta::MetaState;
 use crate::metrics::Metrics;
 use crate::offsets::OffsetsState;
@@ -13,6 +14,7 @@ use crate::raft::reserve::Reserve;
 use crate::relay::Relay;
 use crate::sessions::Sessions;
 use control_api::client::ControlClient;
+use control_api::clock::{ClockReading, ClusterClock};
 use control_api::handshake::Role;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
@@ -37,6 +39,7 @@ pub struct Node {
     pub(crate) scans: Semaphore,
     /// Notified when a broker's process has exited, so that it is fenced at once.
     pub(crate) broker_exited: Notify,
+    pub(crate) cluster_clock: ClusterClock,
     started: Instant,
 }
 
@@ -55,6 +58,7 @@ impl Node {
         let handlers = HandlerState::new(HandlerConfig {
             node: config.id,
             session_timeout: config.times.session,
+            clock_jump_hold: CLOCK_GRACE,
             memory_bytes: config.memory_bytes,
             pages: PageLimits::default(),
         })?;
@@ -71,6 +75,7 @@ impl Node {
             images: Semaphore::new(IMAGES_IN_FLIGHT_MAX),
             scans: Semaphore::new(SCANS_MAX),
             broker_exited: Notify::new(),
+            cluster_clock: ClusterClock::unknown(),
             started: Instant::now(),
             config,
         })
@@ -79,6 +84,14 @@ impl Node {
     /// For sessions.
     pub fn now(&self) -> Duration {
         self.started.elapsed()
+    }
+
+    pub(crate) fn now_ms(&self) -> i64 {
+        self.now().as_millis() as i64
+    }
+
+    pub(crate) fn clock(&self) -> ClockReading {
+        (self.cluster_clock).read(wall_clock_ms().cast_signed(), self.now_ms())
     }
 
     pub fn sessions(&self) -> MutexGuard<'_, Sessions> {

@@ -3,6 +3,7 @@
 mod answers;
 mod balancer;
 mod brokers;
+mod clocks;
 mod configs;
 mod cordon;
 mod decommission;
@@ -34,14 +35,14 @@ mod waiting;
 
 pub use answers::{Answer, Form};
 pub use balancer::{balancer_status, set_balancer_mode, set_maintenance, set_manual_topics};
-pub use brokers::remove_broker;
+pub use brokers::{admit_broker, remove_broker};
 pub use configs::{configs, set_configs};
 pub use cordon::set_cordoned;
 pub use dump::dump;
 pub use groups::{Target, delete_groups, describe_group, lag_of, reset_group};
 pub use kafka_client::groups::assignment;
 pub use moves::{Move, move_replicas};
-pub use quorum::{change_quorum, quorum};
+pub use quorum::{change_quorum, init_quorum, quorum};
 pub use reset_target::TargetArgs;
 pub use status::ClusterStatus;
 pub use storage_health::losses;

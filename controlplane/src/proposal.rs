@@ -16,8 +16,9 @@ use crate::rules::Rules;
 use config_tables::config_key::{ConfigKey, ConfigType};
 use config_tables::group_config::{check_group_config, group_key};
 use config_tables::topic_config::{
-    DELETE_TOPIC_ENABLE, OFFSETS_TOPIC_ENABLE, WRITE_CACHING_DEFAULT, broker_configs, broker_key,
-    broker_value, check_broker_config, check_compaction_lags, check_topic_config, topic_key,
+    DEFAULT_REPLICATION_FACTOR, DELETE_TOPIC_ENABLE, OFFSETS_TOPIC_ENABLE, WRITE_CACHING_DEFAULT,
+    broker_configs, broker_key, broker_value, check_broker_config, check_compaction_lags,
+    check_topic_config, topic_key,
 };
 use control_api::balancing::{BROKER_STATE, KEY_PREFIX};
 use control_api::cordon::{ALL_LOG_DIRS, CORDONED_LOG_DIRS, log_dirs};
@@ -25,6 +26,7 @@ use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError, NewTopic};
 use control_api::offsets_topic;
+use control_api::partitions::default_replication_factor;
 use control_api::topic_config::check_not_reserved;
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -211,7 +213,13 @@ fn settle_topic(
         new.partitions = cluster_default(image, "num.partitions");
     }
     if new.replication_factor == -1 {
-        new.replication_factor = cluster_default(image, "default.replication.factor");
+        let of_all = image.broker_configs.get(&None);
+        let is_set = of_all.is_some_and(|it| it.contains_key(DEFAULT_REPLICATION_FACTOR));
+        new.replication_factor = if is_set {
+            cluster_default(image, DEFAULT_REPLICATION_FACTOR)
+        } else {
+            default_replication_factor(image)
+        };
     }
     Ok(new)
 }

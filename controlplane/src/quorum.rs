@@ -1,15 +1,14 @@
-//! Who votes: how a new cluster forms, and how a node whose disk was replaced is taken in again.
+//! Who votes, and how a node whose disk was replaced is taken in again.
 //!
-//! A cluster is formed once, by its node with the lowest id, and only while every configured node answers and none has ever had
-//! anything in its log. A node with an empty disk among others that have something therefore never starts a second cluster: it
-//! waits. The leader finds it there under a new member id, lets it follow without a vote until it has caught up, and then commits
-//! that it votes in place of the disk that is gone, for which the majority of the old voters is needed.
+//! A node with an empty disk waits. The leader finds it there under a new member id, lets it follow without a vote until it has caught
+//! up, and then commits that it votes in place of the disk that is gone, for which the majority of the old voters is needed.
 //!
-//! From then on the members are what the log says. [`change`] is what an operator may have done to them, [`plan`] decides in which
+//! After [`formation`] the members are what the log says. [`change`] is what an operator may have done to them, [`plan`] decides in which
 //! steps, and [`follow`] is what each node does by itself as they change.
 
 pub(crate) mod change;
 pub(crate) mod follow;
+pub(crate) mod formation;
 pub mod plan;
 
 use self::plan::{Members, Plan, Step};
@@ -20,7 +19,6 @@ use crate::node::Node;
 use crate::raft::machine::Machine;
 use crate::raft::network::introduce;
 use crate::raft::{Membership, group_name};
-use control_api::frame::META_GROUP;
 use control_api::message::ControlError;
 use openraft::{BasicNode, ChangeMembers, RaftMetrics};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,116 +29,13 @@ use tracing::{info, warn};
 
 type Metrics = RaftMetrics<crate::raft::TypeConfig>;
 
-const FORM_LOOK: Duration = Duration::from_millis(100);
 const MEMBERS_LOOK: Duration = Duration::from_millis(500);
-/// Nobody else is asked where a node is to form a cluster alone, so it waits for so long whether it is called: where it was a member
-/// before its disk was replaced, the leader does that once the old disk was silent, in the time of an election and two looks.
-const ALONE_TIME_MIN: Duration = Duration::from_secs(2);
 /// A voter that has not answered for so long may have another disk now.
 const VOTER_SILENCE_MAX: Duration = Duration::from_secs(1);
 /// Several heartbeats. With what follows it is shorter than a client waits for its answer.
 const ANSWER_TIME_MAX: Duration = Duration::from_millis(400);
 const ANSWER_LOOK: Duration = Duration::from_millis(10);
 const CHANGE_TIME_MAX: Duration = Duration::from_millis(1_000);
-
-/// Forms the groups that this node is to form; ends once that is done or not its business.
-pub(crate) async fn form(node: Arc<Node>, is_new_cluster: bool) {
-    let first = node.config.peers.0.keys().next();
-    if first != Some(&node.config.id) {
-        return;
-    }
-    tokio::join!(
-        form_group(&node, &node.meta, is_new_cluster),
-        form_group(&node, &node.offsets, is_new_cluster)
-    );
-}
-
-async fn form_group<M: Machine>(node: &Node, group: &Group<M>, is_new_cluster: bool) {
-    let mut told = None;
-    while group.memory.is_blank() {
-        match ask_all(node, group.id, is_new_cluster).await {
-            Ok(members) => {
-                // An error means that somebody else was first, or that Raft has ended, which is reported elsewhere.
-                let _ = group.raft.initialize(members).await;
-            }
-            Err(why) if told.as_ref() != Some(&why) => {
-                info!(
-                    group = group_name(group.id),
-                    why, "waiting to form or join a cluster"
-                );
-                told = Some(why);
-            }
-            Err(_) => {}
-        }
-        sleep(FORM_LOOK).await;
-    }
-}
-
-/// The members that a new cluster would have, or why there must not be one now.
-async fn ask_all(
-    node: &Node,
-    group: u8,
-    is_new_cluster: bool,
-) -> Result<BTreeMap<u64, BasicNode>, String> {
-    let peers = &node.config.peers.0;
-    if peers.len() == 1 {
-        check_alone(node, group, is_new_cluster)?;
-    }
-    let mut members = BTreeMap::new();
-    for (id, address) in peers {
-        let found = match *id == node.config.id {
-            true => node.identity.member,
-            false => {
-                let asked = introduce(&node.identity, address, group).await;
-                let (found, theirs) =
-                    asked.map_err(|error| format!("controller {id} is unreachable: {error}"))?;
-                if theirs.peers != *peers {
-                    return Err(format!("controller {id} has a different --peers list"));
-                }
-                if !theirs.blank {
-                    return Err(format!(
-                        "controller {id} is already in a cluster; waiting to be added to it"
-                    ));
-                }
-                found
-            }
-        };
-        if node_of(found) != *id {
-            return Err(format!(
-                "the controller at {address} has id {}, not {id}",
-                node_of(found)
-            ));
-        }
-        members.insert(found, BasicNode::new(address));
-    }
-    Ok(members)
-}
-
-/// Whether a node that is to form a cluster alone, and so has nobody to ask, has good reason to think that there is none.
-fn check_alone(node: &Node, group: u8, is_new_cluster: bool) -> Result<(), String> {
-    if group != META_GROUP {
-        // Decided once for both: where `meta` came from others, so will this.
-        let metrics = node.meta.metrics();
-        let formed = voters(metrics.membership_config.membership());
-        return match formed == BTreeSet::from([node.identity.member]) {
-            true => Ok(()),
-            false => Err(
-                "this controller did not bootstrap the meta group; waiting to be added".to_owned(),
-            ),
-        };
-    }
-    if let Some(cluster_id) = node.identity.called_by.get() {
-        return Err(format!(
-            "this controller is a member of cluster {cluster_id}; waiting to rejoin with an empty data directory"
-        ));
-    }
-    match !is_new_cluster && node.now() < ALONE_TIME_MIN {
-        true => {
-            Err("waiting briefly in case an existing cluster contacts this controller".to_owned())
-        }
-        false => Ok(()),
-    }
-}
 
 /// While this node leads a group: keeps its members what they should be.
 pub(crate) async fn keep(node: Arc<Node>) {
@@ -274,10 +169,6 @@ async fn take<M: Machine>(
     Ok(Some(
         "a committed membership change is being applied".to_owned(),
     ))
-}
-
-fn voters(membership: &Membership) -> BTreeSet<u64> {
-    membership.voter_ids().collect()
 }
 
 /// Commits a change of the members, and of the voters in both steps that Raft takes.

@@ -64,6 +64,8 @@ pub struct Rules {
     pub transaction_bytes_reserved: usize,
     /// Over all open transactions. Staged offsets count against `offsets_max` too.
     pub staged_offsets_max: usize,
+    /// How many removed brokers are remembered, so that they stay out until they are admitted.
+    pub removed_brokers_max: usize,
 }
 
 const OF_LEVEL_1: Rules = Rules {
@@ -101,6 +103,7 @@ const OF_LEVEL_1: Rules = Rules {
     transaction_bytes_max: 0,
     transaction_bytes_reserved: 0,
     staged_offsets_max: 0,
+    removed_brokers_max: 0,
 };
 
 /// Partitions have replicas from here on.
@@ -159,13 +162,18 @@ const OF_LEVEL_10: Rules = Rules {
     ..OF_LEVEL_9
 };
 
+const OF_LEVEL_12: Rules = Rules {
+    removed_brokers_max: 10_000,
+    ..OF_LEVEL_10
+};
+
 /// More copies than anybody keeps, and few enough that all of them fit the metadata.
 const REPLICAS_MAX: i16 = 16;
 
 /// Other ones than before, so that a program which goes by its own and not by the level's can be told.
 const OF_TRIAL: Rules = Rules {
     producer_ids_per_block: 2_000,
-    ..OF_LEVEL_10
+    ..OF_LEVEL_12
 };
 
 impl Rules {
@@ -180,7 +188,8 @@ impl Rules {
             Level(7) => &OF_LEVEL_7,
             Level(8) => &OF_LEVEL_8,
             Level(9) => &OF_LEVEL_9,
-            Level(10..=12) => &OF_LEVEL_10,
+            Level(10 | 11) => &OF_LEVEL_10,
+            Level(12) => &OF_LEVEL_12,
             _ => &OF_LEVEL_1,
         }
     }
@@ -228,6 +237,7 @@ mod tests {
             transaction_bytes_max: 0,
             transaction_bytes_reserved: 0,
             staged_offsets_max: 0,
+            removed_brokers_max: 0,
         };
         assert_eq!(*Rules::of(Level(1)), rules);
         assert_eq!(*Rules::of(Level(2)), rules);
@@ -287,5 +297,10 @@ mod tests {
         };
         assert_eq!(*Rules::of(Level(10)), rules);
         assert_eq!(*Rules::of(Level(11)), rules);
+        let rules = Rules {
+            removed_brokers_max: 10_000,
+            ..rules
+        };
+        assert_eq!(*Rules::of(Level(12)), rules);
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::config::{NodeConfig, NodeOptions};
 use crate::data::DataDirectory;
+use crate::data_watch::DataWatch;
 use crate::group::{Group, GroupFiles};
 use crate::identity::Identity;
 use crate::member::{disk_text, member};
@@ -21,6 +22,7 @@ use tracing::info;
 pub struct RunningNode {
     pub node: Arc<Node>,
     tasks: JoinSet<()>,
+    data_watch: DataWatch,
     _data: DataDirectory,
 }
 
@@ -75,6 +77,7 @@ impl RunningNode {
         // All of them before any is used: where one is damaged, that is all there is to say.
         let meta = GroupFiles::open(META_GROUP, open, &data, &reserve)?;
         let offsets = GroupFiles::open(OFFSETS_GROUP, open, &data, &reserve)?;
+        let data_watch = DataWatch::open(&config.data)?;
         let meta = Group::start(meta, open).await?;
         let offsets = Group::start(offsets, open).await?;
         info!(id = config.id, build = BUILD, disk = disk_text(data.disk), listen = config.listen, peers = %config.peers, "controller started");
@@ -89,10 +92,11 @@ impl RunningNode {
         ));
         tasks.spawn(raft_timers::run(node.clone()));
         tasks.spawn(supervise::learn_cluster_id(node.clone()));
-        tasks.spawn(quorum::form(node.clone(), options.is_new_cluster));
+        tasks.spawn(quorum::formation::run(node.clone(), options.formation));
         tasks.spawn(quorum::keep(node.clone()));
         tasks.spawn(quorum::follow::learn_addresses(node.clone()));
         tasks.spawn(quorum::follow::announce_address(node.clone()));
+        tasks.spawn(supervise::follow_clock(node.clone()));
         tasks.spawn(supervise::lead_brokers(node.clone()));
         tasks.spawn(supervise::balance_leaders(node.clone()));
         tasks.spawn(supervise::balance_replicas(node.clone()));
@@ -106,6 +110,7 @@ impl RunningNode {
         Ok(RunningNode {
             node,
             tasks,
+            data_watch,
             _data: data,
         })
     }
@@ -117,6 +122,7 @@ impl RunningNode {
             error = supervise::fatal(offsets) => error.context("Raft group offsets stopped"),
             lost = self.node.meta.memory.lost() => anyhow::anyhow!(lost),
             lost = self.node.offsets.memory.lost() => anyhow::anyhow!(lost),
+            error = self.data_watch.lost() => error,
             why = quorum::follow::taken_out(&self.node) => anyhow::anyhow!(why),
         }
     }

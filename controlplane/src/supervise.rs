@@ -6,7 +6,9 @@ use crate::command::{Expiry, ExtraMetaCommand, MetaCommand, OffsetsCommand, Regi
 use crate::group::Group;
 use crate::handlers::Handlers;
 use crate::levels;
-use crate::limits::{ELECTIONS_PER_COMMAND, LOG_ENTRIES_MAX, MEMORY_BYTES_PER_LOG_ENTRY};
+use crate::limits::{
+    CLOCK_GRACE, ELECTIONS_PER_COMMAND, LOG_ENTRIES_MAX, MEMORY_BYTES_PER_LOG_ENTRY,
+};
 use crate::member::node_of;
 use crate::meta::led_by_another;
 use crate::node::Node;
@@ -15,11 +17,13 @@ use crate::quorum::change;
 use crate::raft::log::FILE_BYTES as LOG_FILE_BYTES;
 use crate::raft::machine::Machine;
 use crate::raft::{LogId, Raft, group_name};
-use control_api::calls::MetadataIndex;
+use control_api::calls::{MetadataIndex, ReportClock};
+use control_api::clock::SKEW_MS_MAX;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
+use process_support::printable::Printable;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -31,8 +35,7 @@ const BALANCE_PAUSE_MIN: Duration = Duration::from_millis(250);
 const BALANCE_PAUSE_MAX: Duration = Duration::from_secs(10);
 const SNAPSHOT_LOOK: Duration = Duration::from_millis(200);
 const PRUNING_LOOK: Duration = Duration::from_millis(500);
-/// No packed id expires this soon after a start, when the wall clock may still be wrong.
-const CLOCK_GRACE: Duration = Duration::from_secs(600);
+const CLOCK_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const RESERVE_LOOK: Duration = Duration::from_secs(1);
 const RESERVED_LOG_BYTES_MAX: u64 = 256 << 20;
 const CLEAR_UP_LOOK: Duration = Duration::from_secs(2);
@@ -63,6 +66,30 @@ pub(crate) async fn learn_cluster_id(node: Arc<Node>) {
         if applied.changed().await.is_err() {
             return;
         }
+    }
+}
+
+/// Reports this host's clock to the active controller, and takes the cluster's from the response.
+pub(crate) async fn follow_clock(node: Arc<Node>) {
+    let timeout = Duration::from_millis(SKEW_MS_MAX.unsigned_abs());
+    loop {
+        let level = node.meta.shared.read(|state| state.feature_level());
+        if level >= Level::SAFE_DEFAULTS {
+            let sent_ms = node.now_ms();
+            let report = ReportClock {
+                controller: node.config.id,
+                clock_ms: wall_clock_ms().cast_signed(),
+            };
+            // Other tasks report a quorum without a leader.
+            if let Ok(Some(bounds)) = node.client.call(report, timeout).await {
+                node.cluster_clock.update(bounds, sent_ms, node.now_ms());
+            }
+        } else if level >= Level::FIRST && node.offsets.led_term().is_some() {
+            // Only the leader of `offsets` expires anything. A controller that is still replaying
+            // its log is no leader, and so does not fall back on its own clock.
+            node.cluster_clock.follow_host();
+        }
+        sleep(CLOCK_REPORT_INTERVAL).await;
     }
 }
 
@@ -250,7 +277,7 @@ pub(crate) async fn expire_offsets(node: Arc<Node>) {
             continue;
         }
         let expiry = Expiry {
-            now_ms: i64::try_from(wall_clock_ms()).unwrap_or(i64::MAX),
+            now_ms: node.clock().earliest_ms,
             retention_ms: i64::try_from(retention.as_millis()).unwrap_or(i64::MAX),
         };
         // A clone is cheap, and looking through it holds nothing up.
@@ -264,11 +291,24 @@ pub(crate) async fn expire_offsets(node: Arc<Node>) {
                 break;
             }
             removed += offsets as u64;
+            log_expiry(&command);
         }
         if removed > 0 {
             node.metrics.offsets_expired.inc_by(removed);
             info!(offsets = removed, "removed expired committed offsets");
         }
+    }
+}
+
+fn log_expiry(command: &OffsetsCommand) {
+    let log = |group: &str, offsets: usize| {
+        info!(group = %Printable(group), offsets, "committed offsets have expired");
+    };
+    if let OffsetsCommand::ExpireOffsets { groups, .. } = command {
+        let with_offsets = groups.iter().filter(|it| !it.partitions.is_empty());
+        with_offsets.for_each(|it| log(&it.group, it.partitions.len()));
+    } else if let OffsetsCommand::ExpireUnsubscribed(it) = command {
+        log(&it.group, it.partitions.len());
     }
 }
 
@@ -286,7 +326,7 @@ pub(crate) async fn prune_ids(node: Arc<Node>) {
         let expiration = Duration::from_millis(expiration_ms.unsigned_abs());
         let interval = expiry_interval(expiration);
         if handlers.has_too_many_ids() || node.now() >= last_scan + interval {
-            let now_ms = i64::try_from(wall_clock_ms()).unwrap_or(i64::MAX);
+            let now_ms = node.clock().earliest_ms;
             let expired_before_ms = match node.now() >= expiration.min(CLOCK_GRACE) {
                 true => now_ms - expiration_ms,
                 false => i64::MIN,

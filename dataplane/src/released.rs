@@ -52,6 +52,7 @@ pub(crate) mod groups {
 }
 
 pub mod io {
+    pub(crate) use dataplane_base::io::*;
     pub use dataplane_base::io::{
         BLOCK_BYTES, Buffer, Charge, FilePosition, Gather, GatherPart, Instant, Io, MemoryBudget,
         OpenMode, Pool, SendCounters, Slice, VolumeBytes, WriteDurability, WriteLease, WriteLeases,
@@ -70,7 +71,7 @@ pub mod io {
         }
     }
     pub mod ring {
-        pub use dataplane_base::io::ring::{RingHandoff, RingIo, now};
+        pub use dataplane_base::io::ring::{RingHandoff, RingIo, host_clock_ms, now};
     }
     pub mod workers {
         pub use dataplane_base::io::workers::start;

@@ -78,15 +78,23 @@ services:
     command: [millrace-controller, serve, --id=3]
     volumes: ["controller-3:/var/lib/millrace", "secret:/var/lib/millrace-secret:ro"]
 
+  # Forms the cluster at the first `up`, and leaves an existing one as it is.
+  init:
+    <<: *common
+    command: [millrace-controller, quorum, init]
+    volumes: ["secret:/var/lib/millrace-secret:ro"]
+    depends_on:
+      controller-1: {condition: service_started}
+      controller-2: {condition: service_started}
+      controller-3: {condition: service_started}
+
   # Runs at every `up`, so change these two configs here.
   defaults:
     <<: *common
     command: [millrace-controller, configs, set, default.replication.factor=3, min.insync.replicas=2]
     volumes: ["secret:/var/lib/millrace-secret:ro"]
     depends_on:
-      controller-1: {condition: service_healthy}
-      controller-2: {condition: service_healthy}
-      controller-3: {condition: service_healthy}
+      init: {condition: service_completed_successfully}
 
   broker-1:
     <<: *broker

@@ -51,6 +51,13 @@ groups:
         annotations:
           summary: "Broker {{ $labels.instance }} has {{ $value }} stuck shards."
           runbook: docs/troubleshooting.md#millraceshardstuck
+      - alert: MillraceClockSkew
+        expr: max by (cluster) (millrace_controller_clock_skew_seconds) > 5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A server's clock is {{ $value | humanizeDuration }} from the cluster's."
+          runbook: docs/troubleshooting.md#millraceclockskew
       - alert: MillraceOfflinePartitions
         expr: max by (cluster) (kafka_controller_kafkacontroller_offlinepartitionscount) > 0
         for: 1m

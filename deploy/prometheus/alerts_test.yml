@@ -79,6 +79,17 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceShardStuck",cluster="bad"}', value: 1}]
+  - name: MillraceClockSkew
+    interval: 1m
+    input_series:
+      - {series: 'millrace_controller_clock_skew_seconds{cluster="bad",instance="1"}', values: 60x30}
+      - {series: 'millrace_controller_clock_skew_seconds{cluster="good",instance="2"}', values: 1x30}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: MillraceClockSkew, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceClockSkew",cluster="bad"}', value: 1}]
   - name: MillraceOfflinePartitions
     interval: 1m
     input_series:

@@ -6,11 +6,11 @@ import os
 import signal
 import subprocess
 import time
-from pathlib import Path
 
 from hosts import do
 from launcher import Launcher, wait_until
 from recording import waits
+from wrong_clock import WrongClock
 
 NUMBERS = (1, 2, 3)
 CONTROLLERS = [f"controller-{number}" for number in NUMBERS]
@@ -25,7 +25,6 @@ TAIL_MIB_PER_SHARD = 32
 # How a panic or a memory error ends a process.
 CRASH_STATUSES = (101, -signal.SIGABRT, -signal.SIGSEGV, -signal.SIGBUS, -signal.SIGILL)
 END_SECONDS_MAX = 30
-SOURCE_OF_CLOCK = Path(__file__).with_name("clock.c")
 
 
 def member(node):
@@ -64,10 +63,8 @@ class Nodes:
         self.started, self.recycled = [], {}
         for node in NODES:
             self.data(node).mkdir()
-            self.set_clock(node, 0)
         self.cluster.logs.mkdir()
-        self.clock = folder / "clock.so"
-        do("cc", "-O2", "-shared", "-fPIC", "-o", self.clock, SOURCE_OF_CLOCK)
+        self.clocks = {node: WrongClock(folder, node) for node in NODES}
         self.can_fill = self.mount()
 
     def data(self, node):
@@ -84,7 +81,7 @@ class Nodes:
         if self.runs(node):
             return
         flags = {"shards": shards, "tail_mib": TAIL_MIB_PER_SHARD * shards} if node in BROKERS else {}
-        environment = {"LD_PRELOAD": str(self.clock), "CLOCK_OFF_FILE": str(self.clock_file(node))}
+        environment = self.clocks[node].environment
         server = self.cluster.spawn(*member(node), prefix=self.network.on(node), environment=environment, new_session=True, **flags)
         self.started.append((node, server))
 
@@ -128,7 +125,7 @@ class Nodes:
             if lines:
                 self.recycled[self.process(node)] = sum(int(line.rsplit(" ", 1)[1]) for line in lines)
 
-    # --- Disks and clocks ---------------------------------------------------------------------------------------------------
+    # --- Disks --------------------------------------------------------------------------------------------------------------
 
     def mount(self):
         image = self.folder / "small.image"
@@ -160,14 +157,6 @@ class Nodes:
 
     def free(self):
         (self.data(SMALL) / "filler").unlink(missing_ok=True)
-
-    def clock_file(self, node):
-        return self.folder / f"{node}.clock"
-
-    def set_clock(self, node, off_seconds):
-        # In place, since the process has the file mapped.
-        with self.clock_file(node).open("r+b" if self.clock_file(node).exists() else "wb") as file:
-            file.write(int(off_seconds * 1e9).to_bytes(8, "little", signed=True))
 
     # --- What operators do --------------------------------------------------------------------------------------------------
 

@@ -338,7 +338,7 @@ class Chaos:
     def misdate(self):
         nodes, seconds = self.some(NODES, 3), self.draw.randint(-CLOCK_OFF_SECONDS_MAX, CLOCK_OFF_SECONDS_MAX)
         for node in nodes:
-            self.nodes.set_clock(node, seconds)
+            self.nodes.clocks[node].set(seconds)
         return f"set the clocks of {nodes} {seconds} s off"
 
     def wipe(self):
@@ -356,7 +356,7 @@ class Chaos:
         self.network.heal()
         self.nodes.free()
         for node in NODES:
-            self.nodes.set_clock(node, 0)
+            self.nodes.clocks[node].set(0)
             self.nodes.signal(node, signal.SIGCONT)
             self.nodes.start(node, shards)
 

@@ -110,7 +110,9 @@ class Launcher:
         """Starts a server and does not wait. `prefix` must replace itself with the server, so that signals reach the server."""
         self.logs.mkdir(exist_ok=True)
         command = [*prefix, *self.command(kind, number, **overrides), *arguments]
-        server = Server(command, self.log_file(kind, number), env={**os.environ, **(environment or {})}, start_new_session=new_session)
+        # Not a flag, which older releases would refuse.
+        variables = {**os.environ, "MILLRACE_CONTROLLER_AUTO_INIT": "true", **(environment or {})}
+        server = Server(command, self.log_file(kind, number), env=variables, start_new_session=new_session)
         self.processes[kind, number] = server
         return server
 

@@ -39,11 +39,18 @@ def test_the_manifests_are_up_to_date():
 def test_names_and_selectors_are_those_of_installed_clusters():
     objects = chart.manifests()
     servers = {(kind, f"millrace-{it}") for kind in ("Service", "PodDisruptionBudget", "StatefulSet") for it in ("broker", "controller")}
-    assert set(objects) == servers | {("Service", "millrace"), ("Job", "millrace-defaults")}
+    assert set(objects) == servers | {("Service", "millrace"), ("Job", "millrace-init"), ("Job", "millrace-defaults")}
     for component in ("broker", "controller"):
         spec = objects["StatefulSet", f"millrace-{component}"]["spec"]
         assert spec["selector"] == {"matchLabels": {"app.kubernetes.io/name": "millrace", "app.kubernetes.io/component": component}}
         assert [claim["metadata"] for claim in spec["volumeClaimTemplates"]] == [{"name": "data"}]
+
+
+def test_only_an_install_forms_a_cluster():
+    assert "annotations" not in chart.render("")["Job", "millrace-init"]["metadata"]
+    upgrade = chart.helm("template", "millrace", CHART, "--is-upgrade", "--kube-version=1.35.0")
+    assert upgrade.returncode == 0, upgrade.stderr
+    assert ("Job", "millrace-init") not in chart.parse(upgrade.stdout)
 
 
 def test_the_examples_of_the_manual_render():

@@ -36,7 +36,7 @@ class Engine:
 
     def __init__(self, stack, directory):
         self.stack, self.directory = stack, directory
-        self.network = stack.enter_context(hosts.Network(f"host{number}" for number in range(8)))
+        self.network = stack.enter_context(hosts.Network(f"host{number}" for number in range(9)))
         self.free_hosts, self.host_by_name = iter(self.network.hosts), {}
         self.hosts_file = directory / "hosts"
         self.hosts_file.write_text("127.0.0.1 localhost\n")
@@ -154,7 +154,7 @@ def test_the_compose_file_with_one_broker_under_the_seccomp_profile(engine, tmp_
         for other, dependency in service.get("depends_on", {}).items():
             if dependency["condition"] == "service_healthy":
                 wait_until_healthy(other)
-            else:
+            elif dependency["condition"] == "service_completed_successfully":
                 assert processes[other].wait() == 0, other
         processes[name] = engine.start(boxes[name], service["command"])
     brokers = [name for name in services if name.startswith("broker")]
@@ -233,7 +233,7 @@ class Pod:
 
 
 def install(engine, objects, secrets, release="millrace"):
-    """Starts the StatefulSets, runs the job, and returns the brokers."""
+    """Starts the StatefulSets, runs the jobs, and returns the brokers."""
     sources = secrets | {name: it["data"] for (kind, name), it in objects.items() if kind == "ConfigMap"}
     pods = []
     for name in (f"{release}-broker", f"{release}-controller"):
@@ -246,15 +246,19 @@ def install(engine, objects, secrets, release="millrace"):
         for index in range(spec["replicas"]):
             pods.append(Pod(engine, workload, spec["ordinals"]["start"] + index, sources))
             pods[-1].start()
+    run_job(engine, objects["Job", f"{release}-init"], sources)
     for pod in pods:
         pod.wait_for_probes()
-    job = objects["Job", f"{release}-defaults"]
+    run_job(engine, objects["Job", f"{release}-defaults"], sources)
+    return [pod for pod in pods if pod.spec["name"] == "broker"]
+
+
+def run_job(engine, job, sources):
     for index, only in enumerate(job["spec"]["template"]["spec"]["containers"]):
         single = copy.deepcopy(job)
         single["spec"]["template"]["spec"]["containers"] = [only]
         pod = Pod(engine, single, index, sources)
         wait_until(lambda pod=pod: pod.box.run(*pod.command).returncode == 0, f"the job's container {only['name']} to succeed")
-    return [pod for pod in pods if pod.spec["name"] == "broker"]
 
 
 def route(service, pods):

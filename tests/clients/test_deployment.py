@@ -82,10 +82,9 @@ class Deployment:
         secret = (one.home / "millrace.secret").read_text()
         self.configure(secret, one, two, three)
         self.follow("4. Start the controllers", one, two, three)
-        self.follow("5. Wait for the controllers", two)
+        self.follow("5. Form the cluster", two)
         self.follow("6. Start the brokers", one, two, three)
-        self.follow("7. Set the replication defaults", two)
-        self.follow("8. Try the cluster", three)
+        self.follow("7. Try the cluster", three)
         return secret
 
     def in_sync(self, host):

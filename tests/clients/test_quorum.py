@@ -230,7 +230,7 @@ def test_a_broker_finds_controllers_that_it_was_not_told_of(cluster, tmp_path, s
         cluster.start("controller", 1)
 
 
-def test_a_broker_that_is_gone_is_unregistered_and_has_its_partitions_again_if_it_returns(cluster, tmp_path, started):
+def test_a_broker_that_is_gone_is_unregistered_and_has_its_partitions_again_if_it_is_admitted(cluster, tmp_path, started):
     listen, metrics = f"127.0.0.1:{spare_port(cluster)}", spare_port(cluster, 700)
     flags = {"controllers": controller_address(cluster, 1), "metrics": f"127.0.0.1:{metrics}"}
     command = broker_command(cluster, tmp_path / "data", listen, **flags)
@@ -258,6 +258,7 @@ def test_a_broker_that_is_gone_is_unregistered_and_has_its_partitions_again_if_i
     assert partition["leader_id"] == -1 and partition["replica_nodes"] == [77] and partition["offline_replicas"] == [77]
     assert 77 not in live_brokers(admin)
 
+    cluster.execute("controller", "brokers", "admit", 77).check_returncode()
     started(command, tmp_path / "broker.log")
     wait_until(lambda: is_ready(metrics), "the broker to be back")
     consumer = kafka.KafkaConsumer(topic, bootstrap_servers=cluster.bootstrap, auto_offset_reset="earliest", consumer_timeout_ms=30_000)

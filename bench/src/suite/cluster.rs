@@ -158,7 +158,8 @@ impl<'a> Cluster<'a> {
                     "serve --id {id} --listen {listen} --peers {peers} {flags}"
                 ))
                 .args(&format!("--metrics {metrics} --data"))
-                .arg(self.data.join(format!("controller-{id}")));
+                .arg(self.data.join(format!("controller-{id}")))
+                .with("MILLRACE_CONTROLLER_AUTO_INIT", "true");
             let log = self.lab.scratch.join(format!("controller-{id}.log"));
             let process = Process::start(&self.lab.children, *core, &program, log)?;
             self.controllers.push(process);

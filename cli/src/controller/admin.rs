@@ -96,6 +96,12 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
                 let object = json!({ "broker": id, "removed": true, "report": done.trim_end() });
                 return Ok(report(json, done.trim_end(), &object));
             }
+            Some(BrokersCommand::Admit { id, ask }) => {
+                let json = ask.json;
+                operator::admit_broker(&client(ask)?, BrokerId(id)).await?;
+                let object = json!({ "broker": id, "admitted": true });
+                return Ok(report(json, &format!("broker {id} may join"), &object));
+            }
             Some(BrokersCommand::Cordon { id, ask }) => return cordon(id, true, ask).await,
             Some(BrokersCommand::Uncordon { id, ask }) => return cordon(id, false, ask).await,
             Some(BrokersCommand::Maintenance { id, off, ask }) => {
@@ -359,6 +365,12 @@ async fn quorum(command: QuorumCommand) -> anyhow::Result<ExitCode> {
             let table = operator::quorum(&client(args)?, form).await?;
             print!("{table}");
             return Ok(ExitCode::SUCCESS);
+        }
+        QuorumCommand::Init { wait, ask } => {
+            let json = ask.json;
+            operator::init_quorum(&client(ask)?, Duration::from_secs(wait.wait_seconds)).await?;
+            let object = json!({ "status": "formed" });
+            return Ok(report(json, "the cluster is formed", &object));
         }
         QuorumCommand::Add {
             controller: (node, address),

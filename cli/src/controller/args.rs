@@ -160,8 +160,15 @@ pub(super) enum BrokersCommand {
     /// List the brokers. This is the default
     #[command(alias = "ls")]
     List(AskArgs),
-    /// Unregister a stopped broker. The balancer replaces its replicas; partitions that have no other stay offline unless it returns
+    /// Unregister a stopped broker, which stays out until it is admitted. The balancer replaces its replicas; partitions that have no other stay offline
     Remove {
+        /// Id of the broker
+        id: i32,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
+    /// Let a removed broker, or a new one with its id, join the cluster
+    Admit {
         /// Id of the broker
         id: i32,
         #[command(flatten)]
@@ -378,6 +385,13 @@ pub(super) enum UserCommand {
 pub(super) enum QuorumCommand {
     /// Show each controller's role in both Raft groups, as their leaders see it
     Status(AskArgs),
+    /// Form a new cluster from running controllers whose data directories are empty. It leaves an existing cluster as it is
+    Init {
+        #[command(flatten)]
+        wait: WaitArgs,
+        #[command(flatten)]
+        ask: AskArgs,
+    },
     /// Make a running controller a voter: a new one, one with an empty disk, or one with a new address
     Add {
         /// Id and address of the controller. ID=HOST:PORT also works

@@ -27,7 +27,7 @@ pub(crate) enum Embedded {
     Balancer(BalancerArgs),
     /// Reassign a topic to the given brokers or change its replication factor. The balancer then leaves it alone
     Reassign(Confirmed<ReassignArgs>),
-    /// Show or change the voters and the leader of the controller quorum
+    /// Form a new cluster, or show or change the voters and the leader of the controller quorum
     Quorum(Confirmed<QuorumArgs>),
     /// Show the versions of all servers, or finish an upgrade
     #[command(alias = "feature")]
@@ -166,6 +166,7 @@ fn check_brokers(args: &mut BrokersArgs, sources: &Sources) -> Result<Identity> 
         Some(BrokersCommand::List(ask)) => check_target(ask, sources, Access::Read),
         Some(
             BrokersCommand::Remove { ask, .. }
+            | BrokersCommand::Admit { ask, .. }
             | BrokersCommand::Cordon { ask, .. }
             | BrokersCommand::Uncordon { ask, .. }
             | BrokersCommand::Maintenance { ask, .. }
@@ -177,7 +178,8 @@ fn check_brokers(args: &mut BrokersArgs, sources: &Sources) -> Result<Identity> 
 fn check_quorum(command: &mut QuorumCommand, sources: &Sources) -> Result<Identity> {
     match command {
         QuorumCommand::Status(ask) => check_target(ask, sources, Access::Read),
-        QuorumCommand::Add { ask, .. }
+        QuorumCommand::Init { ask, .. }
+        | QuorumCommand::Add { ask, .. }
         | QuorumCommand::Remove { ask, .. }
         | QuorumCommand::Transfer { ask, .. } => check_target(ask, sources, Access::Change),
     }

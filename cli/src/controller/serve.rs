@@ -3,8 +3,9 @@
 use super::credentials::CredentialArgs;
 use crate::server_args::MonitoringArgs;
 use anyhow::Context;
-use clap::Args;
-use controlplane::config::{NodeConfig, NodeOptions, Peers, Times};
+use clap::builder::BoolishValueParser;
+use clap::{ArgAction, Args};
+use controlplane::config::{Formation, NodeConfig, NodeOptions, Peers, Times};
 use controlplane::member::NODE_MAX;
 use controlplane::running::RunningNode;
 use process_support::host_memory::MemoryLimit;
@@ -24,7 +25,7 @@ pub(super) struct ServeArgs {
     /// Address to listen on for brokers, other controllers and administrative commands
     #[arg(long, env = "MILLRACE_CONTROLLER_LISTEN", value_name = "HOST:PORT", value_parser = parse::listen_address)]
     listen: String,
-    /// The 1, 3 or 5 controllers that form a new cluster, including this one. Give each of them the same list. Required without --join
+    /// The 1, 3 or 5 controllers that `millrace quorum init` forms a new cluster of, including this one. Give each of them the same list. Required without --join
     #[arg(
         long,
         env = "MILLRACE_CONTROLLER_PEERS",
@@ -36,6 +37,11 @@ pub(super) struct ServeArgs {
     #[arg(long, env = "MILLRACE_CONTROLLER_JOIN", value_name = "HOST:PORT,...")]
     #[arg(value_parser = parse::addresses, conflicts_with = "peers")]
     join: Vec<Addresses>,
+    /// Form a new cluster whenever all data directories are empty, without `millrace quorum init`. Only for throw-away clusters
+    #[arg(long, env = "MILLRACE_CONTROLLER_AUTO_INIT", value_name = "BOOL")]
+    #[arg(action = ArgAction::Set, value_parser = BoolishValueParser::new(), default_value = "false")]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    auto_init: bool,
     /// Address that other servers use to reach this controller [default: its address in --peers, or else --listen]
     #[arg(long, env = "MILLRACE_CONTROLLER_ADVERTISE", value_name = "HOST:PORT", value_parser = parse::address)]
     advertise: Option<String>,
@@ -125,7 +131,11 @@ pub(super) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     process_support::scrapers::set_partition_metrics(args.monitoring.partition_metrics);
     let mut options = NodeOptions::default();
     options.metrics_series_max = args.metrics_series_max;
-    options.is_new_cluster = crate::dev::is_new_cluster(&args.data);
+    if crate::dev::is_new_cluster(&args.data) {
+        options.formation = Formation::AtOnce;
+    } else if args.auto_init {
+        options.formation = Formation::Automatic;
+    }
     let node = RunningNode::start_with(args.resolve()?, options).await?;
     tokio::select! {
         _ = terminate.recv() => {}

@@ -99,6 +99,7 @@ pub(super) fn spawn(cluster: &Cluster, member: Member, age: Age) -> Result<Proce
     let is_new_controller = age == Age::New && member.kind == Kind::Controller;
     let child = command(cluster, member)
         .envs(memory)
+        .env("MILLRACE_CONTROLLER_AUTO_INIT", "true")
         .envs(is_new_controller.then(|| (NEW_DATA_VARIABLE, cluster.data_of(member))))
         .stdin(Stdio::null())
         .stdout(log.try_clone()?)

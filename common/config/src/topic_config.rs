@@ -48,6 +48,8 @@ pub const SHARD_BALANCING_ENABLE: &str = "shard.balancing.enable";
 /// Leaders and controllers must agree on this key, so it cannot be set for a single broker (KIP-966).
 pub const MIN_ISR: &str = "min.insync.replicas";
 
+pub const DEFAULT_REPLICATION_FACTOR: &str = "default.replication.factor";
+
 /// The broker's key that allows DeleteTopics.
 pub const DELETE_TOPIC_ENABLE: &str = "delete.topic.enable";
 
@@ -120,7 +122,7 @@ pub const TOPIC_KEYS: &[ConfigKey] = &[
     long("min.compaction.lag.ms", "0", 0, Some("log.cleaner.min.compaction.lag.ms"))
         .documented("In a compacted topic, the minimum time that a record stays uncompacted."),
     int("min.insync.replicas", "1", 1, Some("min.insync.replicas"))
-        .documented("Minimum ISR size at which a write with acks=all is accepted."),
+        .documented("Minimum ISR size at which a write with acks=all is accepted. The default is 2 for a topic that was created with three or more replicas."),
     boolean("preallocate", "false", Some("log.preallocate"))
         .documented("Accepted but has no effect: the broker always allocates segment space ahead of writes.")
         .without_effect(),
@@ -137,7 +139,7 @@ pub const TOPIC_KEYS: &[ConfigKey] = &[
     long("retention.bytes", "-1", i64::MIN, Some("log.retention.bytes"))
         .documented("Partition size above which the oldest segments are deleted. A negative value means no limit."),
     long("retention.ms", WEEK_MS, -1, Some("log.retention.ms"))
-        .documented("Age after which a segment is deleted. -1 means no limit."),
+        .documented("Age after which a segment is deleted. It counts from the later of a record's timestamp and its arrival. -1 means no limit."),
     int("segment.bytes", "1073741824", 1 << 20, Some("log.segment.bytes"))
         .documented("Size at which the log rolls to a new segment."),
     int("segment.index.bytes", "10485760", 4, Some("log.index.size.max.bytes"))
@@ -182,8 +184,8 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("Default for the topic config of the same name."),
     list(CORDONED_LOG_DIRS)
         .documented("Per-broker only. Set it to * or to the broker's log directory to place no new replicas on that broker."),
-    int("default.replication.factor", "1", 1, None)
-        .documented("The replication factor of topics that are created without one."),
+    int(DEFAULT_REPLICATION_FACTOR, "3", 1, None)
+        .documented("The replication factor of topics that are created without one. The default is lower while fewer than three brokers can take replicas."),
     boolean(DELETE_TOPIC_ENABLE, "true", None)
         .documented("Whether clients may delete topics. The test topics of `smoke`, whose names start with millrace-smoke-, are exempt."),
     boolean("errors.deadletterqueue.auto.create.topics.enable", "false", None)

@@ -1,5 +1,6 @@
-//! What every program needs as a process: log output, parsers for flags, its memory limit, and the metrics endpoint.
+//! What every program needs as a process: log output, parsers for flags, its memory limit, checks of its data directory, and the metrics endpoint.
 
+pub mod data_files;
 pub mod host_memory;
 pub mod log_levels;
 pub mod logging;

@@ -33,7 +33,7 @@ const TRIAL_FIELD: [u8; 4] = *b"more";
 /// The ranges of kinds, for error messages. No number is ever reused within a family.
 ///
 /// Requests and responses may also take numbers outside their ranges, because the frame header already identifies them.
-const FAMILIES: [(std::ops::RangeInclusive<u8>, &str); 16] = [
+const FAMILIES: [(std::ops::RangeInclusive<u8>, &str); 17] = [
     (0..=1, "data in an old format without a type tag"),
     (2..=2, "an empty message"),
     (3..=47, "a request"),
@@ -48,7 +48,8 @@ const FAMILIES: [(std::ops::RangeInclusive<u8>, &str); 16] = [
     (176..=183, "a request"),
     (184..=191, "a message between brokers"),
     (192..=223, "a Raft message"),
-    (224..=239, "a snapshot"),
+    (224..=227, "a snapshot"),
+    (228..=239, "a metadata command"),
     (240..=255, "data of an unknown program"),
 ];
 

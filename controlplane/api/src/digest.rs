@@ -82,6 +82,7 @@ impl MetadataImage {
                 .group_configs
                 .keys()
                 .map(|group| self.group_configs_entry(group))),
+            sum((self.default_min_isrs.keys()).map(|id| self.default_min_isr_entry(*id))),
             self.coordinator_entries(),
             self.producer_id_entry(),
             self.level_entry(),
@@ -113,6 +114,7 @@ impl MetadataImage {
                 let entries = self.topics.get(id).map_or(0, |topic| {
                     topic_entries(topic).wrapping_add(self.name_entry(&topic.name))
                 });
+                let entries = entries.wrapping_add(self.default_min_isr_entry(*id));
                 entries.wrapping_add(sum(self.replica_states_of(*id).map(replica_state_entry)))
             }
             MetadataEvent::ReplicaStateChanged {
@@ -140,6 +142,7 @@ impl MetadataImage {
             MetadataEvent::TopicConfigsChanged { topic, .. } => {
                 self.topics.get(topic).map_or(0, topic_entry)
             }
+            MetadataEvent::DefaultMinIsrSet { topic, .. } => self.default_min_isr_entry(*topic),
             MetadataEvent::BrokerConfigsChanged { broker, .. } => {
                 self.broker_configs_entry(*broker)
             }
@@ -240,6 +243,13 @@ impl MetadataImage {
     fn name_entry(&self, name: &str) -> u64 {
         let id = self.topic_ids.get(name);
         id.map_or(0, |id| Entry::of("name").text(name).bytes(&id.0).sum())
+    }
+
+    fn default_min_isr_entry(&self, topic: TopicId) -> u64 {
+        self.default_min_isrs.get(&topic).map_or(0, |min_isr| {
+            let entry = Entry::of("default min ISR").bytes(&topic.0);
+            entry.number(*min_isr).sum()
+        })
     }
 
     fn broker_configs_entry(&self, broker: Option<BrokerId>) -> u64 {

@@ -40,6 +40,9 @@ pub struct MetadataImage {
     pub brokers: BTreeMap<BrokerId, BrokerRecord>,
     pub topics: Map<TopicId, TopicRecord>,
     pub topic_ids: Map<String, TopicId>,
+    /// The `min.insync.replicas` that applies where no config sets it, if that is not 1. It is fixed
+    /// when the topic is created. Empty below [`Level::SAFE_DEFAULTS`].
+    pub default_min_isrs: Map<TopicId, u32>,
     /// Per broker; the key `None` holds the cluster-wide defaults (`""` in the Kafka protocol).
     pub broker_configs: BTreeMap<Option<BrokerId>, BTreeMap<String, String>>,
     /// By the group's name; only of groups for which something was set.
@@ -129,6 +132,11 @@ pub enum MetadataEvent {
         topic: TopicId,
         configs: BTreeMap<String, String>,
     },
+    /// Follows the topic's creation in the same entry.
+    DefaultMinIsrSet {
+        topic: TopicId,
+        min_isr: u32,
+    },
     BrokerConfigsChanged {
         broker: Option<BrokerId>,
         configs: BTreeMap<String, String>,
@@ -198,6 +206,7 @@ crate::formats! {
         93 PartitionChanged { topic: TopicId, partition: u32, record: PartitionRecord },
         94 PartitionsAdded { topic: TopicId, first: u32, records: Vec<PartitionRecord> },
         95 TopicConfigsChanged { topic: TopicId, configs: BTreeMap<String, String> },
+        116 DefaultMinIsrSet { topic: TopicId, min_isr: u32 },
         96 BrokerConfigsChanged { broker: Option<BrokerId>, configs: BTreeMap<String, String> },
         97 CoordinatorChanged { shard: u32, record: CoordinatorRecord },
         98 NextProducerId(i64),
@@ -263,6 +272,7 @@ impl MetadataImage {
                     self.topic_ids.remove(&topic.name);
                     self.topics.remove(id);
                 }
+                self.default_min_isrs.remove(id);
                 let states = self.replica_states_of(*id).map(|(key, _)| *key);
                 for key in states.collect::<Vec<_>>() {
                     self.replica_states.remove(&key);
@@ -295,6 +305,9 @@ impl MetadataImage {
                 if let Some(topic) = self.topics.get_mut(topic) {
                     topic.configs = configs.clone();
                 }
+            }
+            MetadataEvent::DefaultMinIsrSet { topic, min_isr } => {
+                self.default_min_isrs.insert(*topic, *min_isr);
             }
             MetadataEvent::BrokerConfigsChanged { broker, configs } => {
                 self.broker_configs.insert(*broker, configs.clone());
@@ -376,6 +389,10 @@ impl MetadataImage {
     /// The topic of that name.
     pub fn topic(&self, name: &str) -> Option<&TopicRecord> {
         self.topic_ids.get(name).and_then(|id| self.topics.get(id))
+    }
+
+    pub fn default_min_isr(&self, topic: TopicId) -> u32 {
+        self.default_min_isrs.get(&topic).copied().unwrap_or(1)
     }
 
     /// `None` if it is empty, and below [`Level::REPLICA_STATE`].

@@ -8,6 +8,7 @@ pub mod audit;
 pub mod balancing;
 pub mod calls;
 pub mod client;
+pub mod clock;
 pub mod codec;
 pub mod cordon;
 mod digest;
@@ -16,6 +17,7 @@ pub mod frame;
 pub mod groups;
 pub mod handover;
 pub mod handshake;
+pub mod heartbeat;
 pub mod ids;
 pub mod image;
 #[doc(hidden)]

@@ -8,10 +8,13 @@ mod error;
 pub use self::error::ControlError;
 use crate::balancing::BalancerStatus;
 pub use crate::calls::Request;
+use crate::clock::{ClockBounds, ClockStatus};
 use crate::codec::{self, CodecError, Format, Kind, Tag};
 use crate::frame::{META_GROUP, OFFSETS_GROUP};
 use crate::groups::parts::GroupPage;
 use crate::groups::{GroupSummaries, GroupsWithoutMembers, StoredGroup};
+pub use crate::heartbeat::BrokerHeartbeat;
+use crate::heartbeat::{HeartbeatResponse, ResponseWithoutClock};
 use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, Position, TopicId};
 use crate::image::{MetadataEvent, MetadataImage, TopicRecord};
 use crate::level::{Level, Levels};
@@ -46,14 +49,7 @@ pub enum Response {
         epoch: BrokerEpoch,
         cluster_id: String,
     },
-    Heartbeat {
-        fenced: bool,
-        may_shut_down: bool,
-        /// How far the metadata of the leader that answers has come.
-        metadata_index: u64,
-        /// How long a broker that has not run since may take itself for registered: half of its session.
-        lease_ms: u32,
-    },
+    Heartbeat(HeartbeatResponse),
     Topics(Vec<Result<TopicRecord, ControlError>>),
     Done(Vec<Result<(), ControlError>>),
     ProducerIds {
@@ -76,6 +72,8 @@ pub enum Response {
     Reassignments(Vec<OngoingReassignment>),
     StoredGroups(Vec<StoredGroup>),
     EligibleReplicas(Vec<Vec<BrokerId>>),
+    Clock(Option<ClockBounds>),
+    Clocks(ClockStatus),
     DiskChecked {
         /// The data directory is an older copy of the one that the broker last ran on.
         is_older: bool,
@@ -159,7 +157,7 @@ crate::formats! {
     enum Response {
         48 Error(ControlError),
         49 Registered { epoch: BrokerEpoch, cluster_id: String },
-        50 Heartbeat { fenced: bool, may_shut_down: bool, metadata_index: u64, lease_ms: u32 },
+        50 Heartbeat(HeartbeatResponse) was [1 below 12: ResponseWithoutClock],
         51 Topics(Vec<Result<TopicRecord, ControlError>>),
         52 Done(Vec<Result<(), ControlError>>),
         53 ProducerIds { first: i64, count: i32 },
@@ -176,6 +174,8 @@ crate::formats! {
         63 Reassignments(Vec<OngoingReassignment>),
         64 StoredGroups(Vec<StoredGroup>),
         65 EligibleReplicas(Vec<Vec<BrokerId>>),
+        115 Clock(Option<ClockBounds>),
+        116 Clocks(ClockStatus),
         66 DiskChecked { is_older: bool },
         67 ReplicaHealth(Vec<PartitionHealth>),
         68 GroupPage(GroupPage),
@@ -291,18 +291,6 @@ impl Format for MetadataUpdate {
         let events = events.collect::<Result<_, _>>()?;
         Ok(MetadataUpdate::Delta { at, events })
     }
-}
-
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq)]
-pub struct BrokerHeartbeat {
-    pub id: BrokerId,
-    pub epoch: BrokerEpoch,
-    /// The index that the broker's metadata has reached. It is unfenced once that covers its own registration.
-    pub metadata_index: u64,
-    /// The broker wants to stop: move its leaderships first.
-    pub wants_shutdown: bool,
-    /// Sent on the way out after a clean stop: fence at once, do not wait for the session to end.
-    pub goodbye: bool,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]

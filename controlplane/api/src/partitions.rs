@@ -1,9 +1,12 @@
 //! What brokers and operators have changed about the replicas of partitions: who is in sync, who leads, and where they are.
 
+use crate::cordon::is_cordoned;
 use crate::ids::{BrokerId, LeaderEpoch, PartitionEpoch, RegisteredBroker, TopicId};
 use crate::image::{MetadataImage, PartitionRecord, TopicRecord};
 use crate::level::Level;
+use config_tables::topic_config::{MIN_ISR, TopicConfig};
 use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// How many replicas must be in sync for a leader to let consumers see more: `min.insync.replicas`, or all if there are fewer (KIP-966).
 /// While there are fewer in sync, whoever has left the set has everything that was acknowledged.
@@ -18,7 +21,42 @@ pub fn in_sync_needed(image: &MetadataImage, topic: &TopicRecord, replicas: usiz
     let of_all = image.broker_configs.get(&None);
     let settings = [Some(&topic.configs), of_all].into_iter().flatten();
     let mut numbers = settings.filter_map(|configs| configs.get(NAME)?.trim().parse().ok());
-    numbers.next().unwrap_or(1).min(replicas)
+    let default = || image.default_min_isr(topic.id) as usize;
+    numbers.next().unwrap_or_else(default).min(replicas)
+}
+
+/// The default `min.insync.replicas` of a topic that is created with so many replicas. `apply` uses
+/// it, so the rule of a released level never changes.
+pub fn new_topic_min_isr(level: Level, replicas: usize) -> u32 {
+    if level >= Level::SAFE_DEFAULTS && replicas >= 3 {
+        2
+    } else {
+        1
+    }
+}
+
+/// The replication factor of a new topic if no config sets it.
+pub fn default_replication_factor(image: &MetadataImage) -> i16 {
+    const FACTOR: usize = 3;
+    if image.feature_level < Level::DISKS {
+        return 1;
+    }
+    // Fenced brokers count, or a topic that is created during a restart would keep fewer replicas.
+    let brokers = image.brokers.keys().filter(|id| !is_cordoned(image, **id));
+    brokers.take(FACTOR).count().max(1) as i16
+}
+
+/// A topic's configs on a broker whose dynamic configs are `broker_configs`.
+pub fn topic_config(
+    image: &MetadataImage,
+    topic: &TopicRecord,
+    broker_configs: &BTreeMap<String, String>,
+) -> TopicConfig {
+    let mut config = TopicConfig::resolve(&topic.configs, broker_configs);
+    if !topic.configs.contains_key(MIN_ISR) && !broker_configs.contains_key(MIN_ISR) {
+        config.min_insync_replicas = image.default_min_isr(topic.id);
+    }
+    config
 }
 
 /// The number of replicas that caps `min.insync.replicas`. Leaders and controllers both use it.

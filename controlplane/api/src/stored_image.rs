@@ -30,6 +30,7 @@ const STORE_CLAIMS: SectionId = SectionId::new(14, 1);
 const DELETED_TOPICS: SectionId = SectionId::new(15, 1);
 const MIRRORS: SectionId = SectionId::new(16, 1);
 const MIRRORED_TOPICS: SectionId = SectionId::new(17, 1);
+const DEFAULT_MIN_ISRS: SectionId = SectionId::new(18, 1);
 
 crate::sectioned! { MetadataImage: 120 was [1 below 6: ImageV1, 2 below 9: ImageV2] }
 
@@ -59,6 +60,7 @@ impl Sectioned for MetadataImage {
         sections.put(DELETED_TOPICS, &self.deleted_topics);
         sections.put(MIRRORS, &self.mirrors.by_name);
         sections.put(MIRRORED_TOPICS, &self.mirrors.topics);
+        sections.put(DEFAULT_MIN_ISRS, &self.default_min_isrs);
     }
 
     fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
@@ -87,6 +89,7 @@ impl Sectioned for MetadataImage {
         };
         Ok(MetadataImage {
             security,
+            default_min_isrs: sections.take(DEFAULT_MIN_ISRS)?,
             replica_states: sections.take(REPLICA_STATES)?,
             store_claims: sections.take(STORE_CLAIMS)?,
             deleted_topics: sections.take(DELETED_TOPICS)?,

@@ -6,7 +6,9 @@ use crate::command::{
 };
 use crate::meta::MetaState;
 use crate::offsets::{OffsetsImage, OffsetsState};
+use control_api::clock::ClockBounds;
 use control_api::groups::{GroupSummaries, GroupSummary, LogEnd, StoredGroup, StoredMembers};
+use control_api::heartbeat::HeartbeatResponse;
 use control_api::ids::{
     BrokerEpoch, BrokerId, DiskId, Incarnation, LeaderEpoch, PartitionEpoch, Position, TopicId,
 };
@@ -34,6 +36,10 @@ mod groups;
 pub(super) const TOPIC: TopicId = TopicId([7; 16]);
 pub(super) const BROKER: BrokerId = BrokerId(4);
 pub(super) const EPOCH: BrokerEpoch = BrokerEpoch(9);
+pub(super) const CLOCK: ClockBounds = ClockBounds {
+    earliest_ms: 1_700_000_000_000,
+    latest_ms: 1_700_000_000_010,
+};
 const FIRST: Levels = Levels {
     min: Level(1),
     max: Level(1),
@@ -136,6 +142,7 @@ pub(super) fn requests() -> Vec<Request> {
         metadata_index: 77,
         wants_shutdown: true,
         goodbye: false,
+        clock_ms: Some(1_700_000_000_000),
     };
     let commit = OffsetCommit {
         group: text("billing"),
@@ -318,12 +325,13 @@ pub(super) fn responses() -> Vec<Response> {
             epoch: EPOCH,
             cluster_id: text("mQxNyM-0RYK1AUOhzXb8dw"),
         },
-        Response::Heartbeat {
+        Response::Heartbeat(HeartbeatResponse {
             fenced: true,
             may_shut_down: false,
             metadata_index: 77,
             lease_ms: 500,
-        },
+            clock: Some(CLOCK),
+        }),
         Response::Topics(vec![Ok(topic()), Err(ControlError::TopicExists)]),
         Response::Done(done.collect()),
         Response::ProducerIds {
@@ -477,6 +485,7 @@ pub(super) fn image() -> MetadataImage {
         brokers: BTreeMap::from([(BROKER, broker())]),
         topics: Map::from_iter([(TOPIC, topic())]),
         topic_ids: Map::from_iter([(text("orders"), TOPIC)]),
+        default_min_isrs: Map::default(),
         broker_configs: BTreeMap::from([(Some(BROKER), configs()), (None, configs())]),
         group_configs: Map::default(),
         coordinators: vec![coordinator()],

@@ -4,9 +4,10 @@ use super::{Backend, Handlers, RaftGroup};
 use crate::command::MetaCommand;
 use crate::sessions::Sessions;
 use control_api::calls::{
-    AllocateProducerIds, Handler, Heartbeat, HeartbeatResponse, Outcome, RegisterBroker,
-    Registration, UnregisterBroker,
+    AdmitBroker, AllocateProducerIds, Handler, Heartbeat, HeartbeatResponse, Outcome,
+    RegisterBroker, Registration, UnregisterBroker,
 };
+use control_api::clock::Server;
 use control_api::ids::{BrokerId, RegisteredBroker};
 use control_api::image::MetadataImage;
 use control_api::message::ControlError;
@@ -15,6 +16,11 @@ use tracing::{error, info, warn};
 
 impl<B: Backend> Handler<RegisterBroker> for Handlers<B> {
     async fn handle(&self, RegisterBroker(broker): RegisterBroker) -> Outcome<RegisterBroker> {
+        // A removed broker retries until it is admitted, which must not fill the Raft log.
+        self.0.require_leader(RaftGroup::Meta)?;
+        if self.0.meta(|state| state.is_removed(broker.id)) {
+            return Err(ControlError::RemovedBroker);
+        }
         let command = with_sessions(&self.0, |sessions, _, now| {
             sessions.note_registration(now);
             sessions.register(&broker, now)
@@ -40,6 +46,8 @@ impl<B: Backend> Handler<Heartbeat> for Handlers<B> {
         let command = with_sessions(&self.0, |sessions, image, now| {
             sessions.beat(&heartbeat, image, now)
         })?;
+        let exchange = |clock_ms| self.exchange_clocks(Server::Broker(heartbeat.id), clock_ms);
+        let clock = heartbeat.clock_ms.and_then(exchange);
         if let Some(command) = command {
             let message = match command {
                 MetaCommand::FenceBroker(_) => "broker completed controlled shutdown",
@@ -70,6 +78,7 @@ impl<B: Backend> Handler<Heartbeat> for Handlers<B> {
                 may_shut_down: record.shutting_down || record.fenced,
                 metadata_index: image.index,
                 lease_ms: u32::try_from(lease.as_millis()).unwrap_or(u32::MAX),
+                clock,
             })
         })
     }
@@ -83,6 +92,15 @@ impl<B: Backend> Handler<UnregisterBroker> for Handlers<B> {
         self.change_meta::<()>(command).await?;
         self.0.state().sessions().end(call.broker);
         info!(broker = call.broker.0, "broker unregistered");
+        Ok(())
+    }
+}
+
+impl<B: Backend> Handler<AdmitBroker> for Handlers<B> {
+    async fn handle(&self, AdmitBroker { broker }: AdmitBroker) -> Outcome<AdmitBroker> {
+        self.change_meta::<()>(MetaCommand::AdmitBroker(broker))
+            .await?;
+        info!(broker = broker.0, "broker admitted");
         Ok(())
     }
 }

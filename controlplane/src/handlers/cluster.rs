@@ -5,8 +5,8 @@ use crate::command::MetaCommand;
 use crate::meta::MetaState;
 use crate::offsets::OffsetsState;
 use control_api::calls::{
-    Barrier, ChangeQuorum, DescribeQuorum, DescribeSettings, Handler, MetadataIndex, Outcome,
-    RaiseFeatureLevel, Status, WatchMetadata,
+    Barrier, ChangeQuorum, DescribeQuorum, DescribeSettings, Handler, InitQuorum, MetadataIndex,
+    Outcome, RaiseFeatureLevel, Status, WatchMetadata,
 };
 use control_api::image::MetadataImage;
 use control_api::level::Levels;
@@ -80,6 +80,12 @@ impl<B: Backend> Handler<DescribeQuorum> for Handlers<B> {
             self.0.require_leader(group)?;
         }
         Ok(self.0.quorum(group))
+    }
+}
+
+impl<B: Backend> Handler<InitQuorum> for Handlers<B> {
+    async fn handle(&self, _: InitQuorum) -> Outcome<InitQuorum> {
+        self.0.init_quorum().await
     }
 }
 

@@ -5,6 +5,7 @@
 mod admission;
 mod balancing;
 mod brokers;
+mod clocks;
 mod cluster;
 mod failures;
 mod groups;
@@ -23,6 +24,7 @@ mod transactions;
 use self::metrics::HandlerMetrics;
 use crate::admission::{PendingGrowth, ReportedOwners};
 use crate::balance::Monitor;
+use crate::clock_tracker::ClockTracker;
 use crate::command::{ExtraMetaCommand, ExtraOffsetsCommand, MetaCommand, OffsetsCommand};
 use crate::lags::LogEnds;
 use crate::limits::{GROUP_PAGE_BYTES, GROUPS_PER_ANSWER_MAX, TRANSACTION_PAGE_BYTES};
@@ -47,6 +49,8 @@ pub trait Backend {
     fn state(&self) -> &HandlerState;
     /// A monotonic clock, for sessions.
     fn now(&self) -> Duration;
+    /// Milliseconds since 1970.
+    fn host_clock_ms(&self) -> i64;
     /// The controller's settings, under Kafka's names.
     fn settings(&self) -> BTreeMap<String, String>;
 
@@ -82,6 +86,7 @@ pub trait Backend {
 
     fn raft_status(&self, group: RaftGroup) -> RaftGroupStatus;
     fn quorum(&self, group: RaftGroup) -> QuorumStatus;
+    fn init_quorum(&self) -> impl Future<Output = Result<QuorumProgress, ControlError>>;
     fn change_quorum(
         &self,
         group: RaftGroup,
@@ -121,6 +126,8 @@ impl TryFrom<u8> for RaftGroup {
 pub struct HandlerConfig {
     pub node: u64,
     pub session_timeout: Duration,
+    /// How long a jump of most clocks must last before anything expires by the new time.
+    pub clock_jump_hold: Duration,
     /// Of the whole process. The `offsets` state may take a part of it.
     pub memory_bytes: usize,
     pub pages: PageLimits,
@@ -148,6 +155,7 @@ impl Default for PageLimits {
 pub struct HandlerState {
     config: HandlerConfig,
     sessions: Mutex<Sessions>,
+    clock_tracker: Mutex<ClockTracker>,
     monitor: Mutex<Monitor>,
     failures: Mutex<reports::Failures>,
     mirror_reports: Mutex<reports::MirrorReports>,
@@ -164,6 +172,7 @@ impl HandlerState {
         Ok(HandlerState {
             config,
             sessions: Mutex::new(Sessions::new(config.session_timeout)),
+            clock_tracker: Mutex::new(ClockTracker::new(config.clock_jump_hold.as_millis() as i64)),
             monitor: Mutex::default(),
             failures: Mutex::default(),
             mirror_reports: Mutex::default(),

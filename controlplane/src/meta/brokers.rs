@@ -121,7 +121,7 @@ pub(super) fn shut_down(change: &mut Change, broker: RegisteredBroker) -> Result
 }
 
 /// Forgets a broker. Its partitions keep it among their replicas until the balancer has replaced it. What only it has is offline, and
-/// led again if it comes back with its data.
+/// led again if it is admitted and comes back with its data.
 pub(super) fn unregister(
     change: &mut Change,
     broker: RegisteredBroker,
@@ -139,12 +139,22 @@ pub(super) fn unregister(
         uncordon(change, broker.id);
     }
     balancing::note_removal(change, broker.id);
+    let removed = &mut change.unpublished.removed_brokers;
+    removed.push_back(broker.id);
+    let excess = removed
+        .len()
+        .saturating_sub(change.rules.removed_brokers_max);
+    removed.drain(..excess);
     change.unpublished.forget_disks(change.image);
     change.integrity.forget_process(broker.id);
     change.integrity.strays.remove(&broker.id);
     let disks = &change.unpublished.disks;
     (change.integrity.generations).retain(|id, _| disks.contains_key(id));
     Ok(())
+}
+
+pub(super) fn admit(change: &mut Change, broker: BrokerId) {
+    (change.unpublished.removed_brokers).retain(|id| *id != broker);
 }
 
 /// A new broker that reuses the id of a drained one must not inherit its cordon.
@@ -184,6 +194,9 @@ fn check(change: &Change, new: &BrokerRegistration) -> Result<(), ControlError> 
             "the cluster is at feature level {level}, and the broker supports levels {}",
             new.levels
         )));
+    }
+    if change.unpublished.removed_brokers.contains(&new.id) {
+        return Err(ControlError::RemovedBroker);
     }
     if new.id.0 < 0 {
         return invalid("a broker id must not be negative");

@@ -174,6 +174,11 @@ impl MetaState {
         self.unpublished.disks.get(&broker).copied()
     }
 
+    /// Whether the broker must be admitted before it registers.
+    pub fn is_removed(&self, broker: BrokerId) -> bool {
+        self.unpublished.removed_brokers.contains(&broker)
+    }
+
     /// The brokers on which a log has failed since their start.
     #[doc(hidden)]
     pub fn failed_disks(&self) -> &BTreeSet<BrokerId> {
@@ -259,6 +264,10 @@ impl MetaState {
             MetaCommand::RaiseFeatureLevel(level) => done(raise(&mut change, *level)),
             MetaCommand::UnregisterBroker(broker) => {
                 done(brokers::unregister(&mut change, *broker))
+            }
+            MetaCommand::AdmitBroker(broker) => {
+                brokers::admit(&mut change, *broker);
+                done(Ok(()))
             }
             MetaCommand::AlterPartitions { broker, changes } => {
                 or_error(in_sync::alter(&mut change, *broker, changes))
@@ -474,6 +483,7 @@ impl Change<'_> {
             | MetadataEvent::BrokerRemoved(_)
             | MetadataEvent::PartitionChanged { .. }
             | MetadataEvent::TopicConfigsChanged { .. }
+            | MetadataEvent::DefaultMinIsrSet { .. }
             | MetadataEvent::BrokerConfigsChanged { .. }
             | MetadataEvent::CoordinatorChanged { .. }
             | MetadataEvent::NextProducerId(_)

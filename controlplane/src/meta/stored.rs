@@ -33,6 +33,7 @@ const FINAL_LOGS: SectionId = SectionId::new(112, 1);
 const FAILED_DISKS: SectionId = SectionId::new(113, 1);
 const AVOIDED_BROKERS: SectionId = SectionId::new(114, 1);
 const LOST_RACKS: SectionId = SectionId::new(115, 1);
+const REMOVED_BROKERS: SectionId = SectionId::new(116, 1);
 
 control_api::sectioned! {
     MetaState: 225 was [1 below 3: StateV1, 2 below 4: StateV2, 3 below 6: StateV3, 4 below 8: StateV4, 5 below 9: StateV5]
@@ -57,6 +58,7 @@ impl Sectioned for MetaState {
         sections.put(FAILED_DISKS, &self.integrity.failed_disks);
         sections.put(AVOIDED_BROKERS, &self.unpublished.avoided);
         sections.put(LOST_RACKS, &self.unpublished.lost_racks);
+        sections.put(REMOVED_BROKERS, &self.unpublished.removed_brokers);
     }
 
     fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
@@ -70,6 +72,7 @@ impl Sectioned for MetaState {
             deleted: sections.take(DELETED_TOPICS)?,
             avoided: sections.take(AVOIDED_BROKERS)?,
             lost_racks: sections.take(LOST_RACKS)?,
+            removed_brokers: sections.take(REMOVED_BROKERS)?,
         };
         state.integrity = Integrity {
             generations: sections.take(DISK_GENERATIONS)?,
@@ -211,5 +214,10 @@ impl MetaState {
         state.unpublished.avoided.loaded.push(BrokerId(6));
         state.unpublished.lost_racks.insert(key, 3);
         state
+    }
+
+    pub(crate) fn with_removed_broker(mut self, broker: BrokerId) -> Self {
+        self.unpublished.removed_brokers.push_back(broker);
+        self
     }
 }

@@ -4,6 +4,7 @@ use super::{Change, balancing, deleted_topics, placement};
 use control_api::ids::{LeaderEpoch, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage, PartitionRecord, TopicRecord};
 use control_api::message::{ControlError, NewPartitions, NewTopic};
+use control_api::partitions::new_topic_min_isr;
 
 /// Kafka's longest topic name.
 const NAME_BYTES_MAX: usize = 249;
@@ -65,6 +66,14 @@ pub(super) fn create_in_epochs(
         configs: new.configs.clone(),
     };
     change.push(MetadataEvent::TopicCreated(record.clone()));
+    let min_isr = new_topic_min_isr(
+        change.image.feature_level,
+        replication_factor(change, &record),
+    );
+    if min_isr > 1 {
+        let topic = record.id;
+        change.push(MetadataEvent::DefaultMinIsrSet { topic, min_isr });
+    }
     super::recovery::note_creation(change, record.id, 0, &record.partitions);
     if !new.assignment.is_empty() {
         balancing::mark_manual(change, new.id);

@@ -26,6 +26,8 @@ pub(super) struct Unpublished {
     pub(super) disks: BTreeMap<BrokerId, DiskId>,
     /// The topics that were deleted last, oldest first: a request to create one of them may still be on its way.
     pub(super) deleted: VecDeque<TopicId>,
+    /// Brokers that may not register until an operator admits them, oldest first.
+    pub(super) removed_brokers: VecDeque<BrokerId>,
     /// The brokers that new partitions avoid, as the balancer says.
     pub(super) avoided: AvoidedBrokers,
     /// Partitions of manual topics that the balancer put into fewer racks, and how many they had.

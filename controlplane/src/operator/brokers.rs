@@ -4,7 +4,7 @@ use super::security::listeners;
 use super::table::Table;
 use anyhow::{Context, bail};
 use control_api::balancing::BrokerState;
-use control_api::calls::{Status, UnregisterBroker};
+use control_api::calls::{AdmitBroker, Status, UnregisterBroker};
 use control_api::client::{ClientError, ControlClient};
 use control_api::cordon::is_cordoned;
 use control_api::ids::BrokerId;
@@ -93,7 +93,7 @@ pub async fn remove_broker(client: &ControlClient, id: BrokerId) -> anyhow::Resu
     let (alone, mut text) = (alone.count(), format!("removed broker {id}"));
     if alone > 0 {
         text += &format!(
-            "; {alone} partitions have no other replica and stay offline until it returns with its data"
+            "; {alone} partitions have no other replica and stay offline until you admit it and it returns with its data"
         );
     }
     let others = held().count() - alone;
@@ -104,4 +104,15 @@ pub async fn remove_broker(client: &ControlClient, id: BrokerId) -> anyhow::Resu
         };
     }
     Ok(text + "\n")
+}
+
+/// Lets a removed broker register again.
+pub async fn admit_broker(client: &ControlClient, id: BrokerId) -> anyhow::Result<()> {
+    let status = client.call(Status, ASK_TIME_MAX).await?;
+    // Below this level a removed broker needs no admission.
+    if status.feature_level < Level::SAFE_DEFAULTS {
+        return Ok(());
+    }
+    let admitted = client.call(AdmitBroker { broker: id }, ASK_TIME_MAX).await;
+    admitted.with_context(|| format!("cannot admit broker {id}"))
 }

@@ -168,7 +168,7 @@ fn cluster_ids(nodes: &[&NodeStatus]) -> Option<String> {
     ids.sort_unstable();
     ids.dedup();
     match ids.as_slice() {
-        [] => Some("not formed: no reachable controller has a cluster id yet".to_owned()),
+        [] => Some("not formed: no reachable controller has a cluster. Mount their disks, or form a new cluster with `millrace quorum init`".to_owned()),
         [_] => None,
         several => Some(format!(
             "several clusters: the controllers have different cluster ids: {}",

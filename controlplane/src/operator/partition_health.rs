@@ -4,13 +4,14 @@ use super::health::some;
 use super::moves::{self, UnderWay};
 use super::recovery;
 use super::verdict::{PartitionState, Replication};
-use config_tables::topic_config::{TopicConfig, broker_configs};
+use config_tables::topic_config::broker_configs;
 use control_api::calls::DescribeReplicaHealth;
 use control_api::client::ControlClient;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
 use control_api::level::Level;
 use control_api::partitions::min_isr_cap;
+use control_api::partitions::topic_config;
 use control_api::replica_health::PartitionHealth;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -217,7 +218,7 @@ fn full_disks<'a>(reported: impl Iterator<Item = &'a PartitionHealth>) -> Vec<St
 fn min_isr(image: &MetadataImage, topic: &TopicRecord, leader: Option<BrokerId>) -> usize {
     let of = |broker| image.broker_configs.get(&broker);
     let configs = broker_configs(of(leader), of(None));
-    TopicConfig::resolve(&topic.configs, &configs).min_insync_replicas as usize
+    topic_config(image, topic, &configs).min_insync_replicas as usize
 }
 
 /// Each finding, with the broker that it is about. `health.rs` names the partitions that have no leader.

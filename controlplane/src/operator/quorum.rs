@@ -4,10 +4,11 @@ use super::answers::{Form, print};
 use super::table::Table;
 use crate::member::disk_text;
 use crate::raft::group_name;
-use anyhow::bail;
-use control_api::calls::{ChangeQuorum, DescribeQuorum, QuorumProgress};
+use anyhow::{anyhow, bail};
+use control_api::calls::{Call, ChangeQuorum, DescribeQuorum, InitQuorum, QuorumProgress, Status};
 use control_api::client::{ClientError, ControlClient};
 use control_api::frame::{META_GROUP, OFFSETS_GROUP};
+use control_api::level::Level;
 use control_api::message::{QUORUM_GROUPS, QuorumChange, QuorumStatus};
 use serde_json::json;
 use std::time::Duration;
@@ -65,30 +66,51 @@ pub async fn change_quorum(
     let deadline = Instant::now() + time;
     check(client, &change).await?;
     for group in QUORUM_GROUPS {
-        let name = group_name(group);
-        let mut waiting = None;
-        loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                let waiting = waiting.as_deref().unwrap_or("no response yet");
-                bail!("{name}: the quorum change timed out: {waiting}");
-            }
-            let change = change.clone();
-            match client.call(ChangeQuorum { group, change }, left).await {
-                Ok(QuorumProgress::Done) => break,
-                Ok(QuorumProgress::Pending(why)) => waiting = Some(why),
-                // The deadline can interrupt the last call, which must not hide the reason.
-                Err(error) => match (&error, waiting) {
-                    (ClientError::Unavailable(_), Some(why)) => {
-                        bail!("{name}: the quorum change timed out: {why} (last request: {error})")
-                    }
-                    _ => bail!("{name}: {error}"),
-                },
-            }
-            sleep(PENDING_PAUSE).await;
-        }
+        let change = change.clone();
+        let done = repeat_until_done(client, ChangeQuorum { group, change }, deadline).await;
+        done.map_err(|error| anyhow!("{}: {error}", group_name(group)))?;
     }
     Ok(())
+}
+
+/// Forms a new cluster, unless the controllers have one.
+pub async fn init_quorum(client: &ControlClient, time: Duration) -> anyhow::Result<()> {
+    let deadline = Instant::now() + time;
+    let status = client.call(Status, time).await?;
+    // Controllers that run at such a level may not know the request.
+    if (Level::FIRST..Level::SAFE_DEFAULTS).contains(&status.feature_level)
+        && !status.image.cluster_id.is_empty()
+    {
+        return Ok(());
+    }
+    repeat_until_done(client, InitQuorum, deadline).await
+}
+
+async fn repeat_until_done(
+    client: &ControlClient,
+    call: impl Call<Reply = QuorumProgress> + Clone,
+    deadline: Instant,
+) -> anyhow::Result<()> {
+    let mut waiting = None;
+    loop {
+        let left = deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            let waiting = waiting.as_deref().unwrap_or("no response yet");
+            bail!("the quorum change timed out: {waiting}");
+        }
+        match client.call(call.clone(), left).await {
+            Ok(QuorumProgress::Done) => return Ok(()),
+            Ok(QuorumProgress::Pending(why)) => waiting = Some(why),
+            // The deadline can interrupt the last call, which must not hide the reason.
+            Err(error) => match (&error, waiting) {
+                (ClientError::Unavailable(_), Some(why)) => {
+                    bail!("the quorum change timed out: {why} (last request: {error})")
+                }
+                _ => bail!("{error}"),
+            },
+        }
+        sleep(PENDING_PAUSE).await;
+    }
 }
 
 /// What the groups would take for done already, since they cannot tell a repeated request from a mistaken one.

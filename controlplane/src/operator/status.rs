@@ -6,10 +6,11 @@ use super::table::Table;
 use super::tiering::StoreSummary;
 use super::verdict::Health;
 use super::{
-    balancer, configs, disks, failures, health, mirror_status, partition_health, security,
+    balancer, clocks, configs, disks, failures, health, mirror_status, partition_health, security,
     storage_health, tiering, transactions,
 };
 use control_api::client::ControlClient;
+use control_api::clock::ClockStatus;
 use control_api::message::NodeStatus;
 use control_api::security::SecuritySummary;
 use control_api::transactions::TransactionSummary;
@@ -24,6 +25,7 @@ pub struct ClusterStatus {
     transactions: Option<TransactionSummary>,
     balancer: balancer::Summary,
     store: Option<StoreSummary>,
+    clocks: ClockStatus,
     responding: usize,
     /// The addresses of the controllers.
     asked: Vec<String>,
@@ -35,7 +37,17 @@ impl ClusterStatus {
         let answers = settled(client, controllers).await;
         let newest = required_newest(&answers)?;
         let image = &newest.image;
-        let (partitions, storage, security, transactions, balancer, reported, mirrors, disks) = tokio::join!(
+        let (
+            partitions,
+            storage,
+            security,
+            transactions,
+            balancer,
+            reported,
+            mirrors,
+            disks,
+            clocks,
+        ) = tokio::join!(
             partition_health::find(client, image),
             storage_health::find(client, image),
             security::summary(client, &answers, newest),
@@ -43,7 +55,8 @@ impl ClusterStatus {
             balancer::summary(client, image),
             failures::warnings(client, image),
             mirror_status::find(client, image),
-            disks::find(client, &answers)
+            disks::find(client, &answers),
+            clocks::read(client, image)
         );
         let is_problem = |line: &String| line.starts_with("silent:");
         let (silent, reported): (Vec<_>, Vec<_>) = reported.into_iter().partition(is_problem);
@@ -66,6 +79,7 @@ impl ClusterStatus {
             mirrors.warnings,
             Vec::from_iter(balancer.warning.clone()),
             storage.warnings,
+            clocks::warnings(&clocks),
             Vec::from_iter(configs::batch_limit_warning(image)),
             match &transactions {
                 Ok(transactions) => transactions::warnings(transactions, image),
@@ -84,6 +98,7 @@ impl ClusterStatus {
             transactions: transactions.ok(),
             balancer,
             store: StoreSummary::read(client, &answers).await,
+            clocks,
             responding: answers.iter().filter(|(_, it)| it.is_ok()).count(),
             asked: Vec::from_iter(answers.iter().map(|(address, _)| address.clone())),
         })
@@ -140,6 +155,7 @@ impl ClusterStatus {
             "transactions": self.transactions.as_ref().map(transactions::to_json),
             "balancer": self.balancer.json,
             "object_store": self.store.as_ref().map(StoreSummary::json),
+            "clocks": clocks::json(&self.clocks),
             "listeners": self.listeners(),
             "users": security.map(|it| it.users.len()),
             "acls": security.map(|it| it.acl_count),
@@ -171,6 +187,7 @@ impl ClusterStatus {
             self.responding,
             self.asked.len()
         );
+        text.extend(clocks::text(&self.clocks));
         text.extend(self.store.as_ref().map(StoreSummary::text));
         text.extend(self.transactions.as_ref().map(transactions::to_text));
         text += &self.balancer.text;

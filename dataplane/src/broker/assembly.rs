@@ -24,6 +24,7 @@ use crate::shard::message::{ControlMessage, Message};
 use crate::shard::placement::Placement;
 use crate::shard::{Shard, ShardParts};
 use crate::tiering::backup;
+use control_api::clock::ClusterClock;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use control_api::message::BrokerRegistration;
@@ -174,6 +175,7 @@ impl<I: Io> Assembly<I> {
                 shards: peers,
                 inbox: from_shards,
                 lease,
+                clock: ClusterClock::unknown(),
                 in_service: Arc::new(AtomicBool::new(false)),
                 stored_index: common.stored_index,
                 metrics: link_metrics,

@@ -10,12 +10,13 @@ use crate::control::load_image;
 use crate::io::objects::client::StoreConfig;
 use crate::limits::{CONNECTIONS_MAX, connections_max, segment_files_max};
 use anyhow::{Context, bail};
+use process_support::data_files::check_access;
 use ring::directory::{FileSystem, probe_directory};
 use ring::host::{HostReport, probe};
 use ring::memory::require_tmpfs;
 use ring::{Backend, RingError};
 use std::fmt::Display;
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
@@ -296,11 +297,10 @@ pub(super) fn journal_directory(directory: &Path, data: &Path) -> anyhow::Result
 
 /// Opens the files that a start opens before it serves, and changes none of them.
 fn open_stored_files(data: &Path) -> anyhow::Result<()> {
-    let (lock, disk) = (data.join("lock"), data.join(DISK_FILE));
-    if lock.exists() {
-        let opened = OpenOptions::new().write(true).open(&lock);
-        opened.with_context(|| format!("cannot write to {}", lock.display()))?;
+    if data.exists() {
+        check_access(data)?;
     }
+    let disk = data.join(DISK_FILE);
     if disk.exists() {
         let shown = disk.display();
         let text = fs::read_to_string(&disk).with_context(|| format!("cannot read {shown}"))?;

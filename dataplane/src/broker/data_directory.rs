@@ -1,6 +1,7 @@
 //! A broker's data directory: locked while the broker runs, and marked with the broker it belongs to.
 
 use anyhow::{Context, bail};
+use process_support::data_files::check_access;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::path::Path;
@@ -30,6 +31,7 @@ impl DataDirectory {
         let shown = path.display();
         fs::create_dir_all(path)
             .with_context(|| format!("cannot create the data directory {shown}"))?;
+        check_access(path)?;
         let lock_path = path.join(LOCK_FILE);
         if !lock_path.exists() && path.join(PATHS_FILE).exists() {
             lock_guard::restore(path, &lock_path, KEEPS_TAILS)

@@ -26,12 +26,12 @@ use self::http::Pages;
 use crate::broker::config::BrokerConfig;
 use crate::broker::data_directory::DataDirectory;
 use crate::broker::kept_tails::{KeptTails, ListedTail};
-use crate::control::disk_file::{BOOT_FILE, boot_of_host, format_disk, open_disk};
+use crate::control::disk_file::{BOOT_FILE, DISK_FILE, boot_of_host, format_disk, open_disk};
 use crate::control::stray_report::StrayReporter;
-use crate::control::{Controllers, Link, LinkMetrics, TokioDoor, load_image};
-use crate::io::Io;
+use crate::control::{Controllers, Link, LinkError, LinkMetrics, TokioDoor, load_image};
 use crate::io::objects::client::{StoreClient, StoreThreads, UploadOptions};
 use crate::io::ring::RingIo;
+use crate::io::{ClusterClock, Io};
 use crate::limits::*;
 use crate::log::journal::JournalConfig;
 use crate::log::limits::{JOURNAL_ACTIVE_LOGS_MIN, STAGED_MS_MAX};
@@ -48,6 +48,7 @@ use control_api::ids::{BrokerId, DiskId, Incarnation};
 use control_api::image::MetadataImage;
 use control_api::level::Levels;
 use control_api::message::{BrokerDisk, BrokerRegistration};
+use process_support::data_files::PinnedPath;
 use process_support::process::BUILD;
 use prometheus::IntCounter;
 use ring::directory::{probe_directory, volume_bytes};
@@ -141,6 +142,7 @@ pub fn run_with(mut config: BrokerConfig, uploads: &UploadOptions) -> anyhow::Re
         cluster_id: stored.cluster_id.clone(),
         data: config.data.clone(),
         boot: boot.clone(),
+        disk_file: Arc::new(PinnedPath::open(config.data.join(DISK_FILE)).with_context(unusable)?),
     };
     let shape = shape(
         &config,
@@ -181,6 +183,7 @@ pub fn run_with(mut config: BrokerConfig, uploads: &UploadOptions) -> anyhow::Re
     let tails = keep_tails(&config, disk.id, &boot);
     let places = Places {
         lock: &directory,
+        clock: &link.clock,
         tails: tails.as_ref(),
         ring: &ring_config,
         files_max: segment_files_max(open_files, config.sizing.shards),
@@ -196,6 +199,9 @@ pub fn run_with(mut config: BrokerConfig, uploads: &UploadOptions) -> anyhow::Re
         Link::run(door, link).await
     };
     let ended = tokio::task::LocalSet::new().block_on(&runtime, serve);
+    if let Err(error @ LinkError::DirectoryLost(_)) = ended {
+        return Err(error.into());
+    }
     for thread in threads {
         // A panic on a shard has already ended the process.
         let _ = thread.join();
@@ -203,7 +209,7 @@ pub fn run_with(mut config: BrokerConfig, uploads: &UploadOptions) -> anyhow::Re
     if let Some(tails) = tails {
         tails.end(&ring_config)?;
     }
-    ended.map_err(anyhow::Error::msg)?;
+    ended?;
     tracing::info!("broker stopped");
     Ok(())
 }
@@ -370,6 +376,7 @@ fn start_shards(
             pins: config.pins,
             tail_dir: places.tails.and(config.tail_dir.clone()),
             lock: places.lock.lock()?,
+            clock: places.clock.clone(),
             listed_tail: places.tails.map(|tails| tails.listed(seat.id.0)),
             tails_removed: tails_removed.clone(),
             files_max: places.files_max,
@@ -394,6 +401,7 @@ fn start_shards(
 /// Where shards keep what they have.
 struct Places<'a> {
     lock: &'a DataDirectory,
+    clock: &'a ClusterClock,
     tails: Option<&'a KeptTails>,
     ring: &'a RingConfig,
     /// Open segment files of each shard.
@@ -412,6 +420,7 @@ struct ShardThread {
     tail_dir: Option<PathBuf>,
     /// Of the data directory.
     lock: File,
+    clock: ClusterClock,
     listed_tail: Option<ListedTail>,
     tails_removed: IntCounter,
     files_max: usize,
@@ -449,7 +458,7 @@ impl ShardThread {
         let sockets = sockets.map(|listener| ring.listen(listener.bind, LISTEN_BACKLOG));
         let sockets = sockets.collect::<Result<_, _>>();
         let sockets = sockets.with_context(|| format!("--{}", self.listen_flag))?;
-        let io = RingIo::with_files_max(ring.clone(), self.files_max);
+        let io = RingIo::of_shard(ring.clone(), self.files_max, self.clock);
         let access = StoreAccess {
             store: self.store.map(|store| Rc::new(store) as _),
             ..StoreAccess::default()

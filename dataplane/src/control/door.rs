@@ -22,6 +22,8 @@ pub trait Door: 'static {
 
     /// The clock of the shards.
     fn now(&self) -> Instant;
+    /// Milliseconds since 1970.
+    fn host_clock_ms(&self) -> i64;
     fn sleep_ms(&self, ms: u64) -> impl Future<Output = ()>;
     /// Runs a task beside the link, on the same thread.
     fn spawn(&self, task: impl Future<Output = ()> + 'static);
@@ -46,6 +48,9 @@ pub trait Door: 'static {
     ) -> impl Future<Output = Result<MetadataUpdate, String>>;
     /// The cluster's feature level, at which controllers are to be spoken to from now on.
     fn speak_at(&self, level: Level);
+
+    /// The error says which of the data directory's files is gone.
+    fn check_directory(&self) -> impl Future<Output = Result<(), String>>;
 
     /// From now on there may be something unflushed on the disk, and what may have been lost before is known; or nothing is unflushed.
     fn mark_disk(&self, unflushed: bool) -> impl Future<Output = io::Result<()>>;

@@ -31,7 +31,10 @@ pub fn load_image(data: &Path) -> io::Result<Option<MetadataImage>> {
     let bytes = match fs::read(data.join(FILE)) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error),
+        Err(error) => {
+            let text = format!("cannot read {}: {error}", data.join(FILE).display());
+            return Err(io::Error::new(error.kind(), text));
+        }
     };
     let unreadable = |reason: ImageError| {
         let remedy = match reason {

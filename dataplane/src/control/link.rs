@@ -7,7 +7,7 @@ use super::checkpointer::Checkpointer;
 use super::door::Door;
 use super::machine::{Effect, Event, Failure, Machine, TURN_MS};
 use super::metrics::LinkMetrics;
-use crate::io::Io;
+use crate::io::{ClusterClock, Instant, Io};
 use crate::limits::INBOX_FULL_PAUSE_MS;
 use crate::partition::lease::Lease;
 use crate::partition::routes::ShardId;
@@ -19,6 +19,7 @@ use crate::task::select;
 use control_api::calls::{
     DescribeReplicaHealth, Heartbeat, PartitionsFailed, RegisterBroker, Registration, SetEndpoints,
 };
+use control_api::clock::ClockBounds;
 use control_api::ids::{Position, RegisteredBroker, TopicId};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
@@ -42,6 +43,21 @@ const OPENING_WAIT_MS_MAX: u64 = 30_000;
 const FAILED_LEADERS_CHECK_MS: u64 = 5_000;
 /// How often a call without a response checks whether this broker was replaced.
 const REPLACED_CHECK_MS: u64 = 500;
+const DIRECTORY_CHECK_MS: u64 = 1_000;
+
+/// Why the broker has to end.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LinkError {
+    /// The shards have closed their partitions.
+    #[error("{0}")]
+    Stopped(String),
+    /// The shards still run. The process must exit without another write, because the path may now
+    /// lead to other data.
+    #[error(
+        "{0} was removed, moved or unmounted while the broker ran. Put the data directory back, or start with an empty one to copy the replicas from other brokers"
+    )]
+    DirectoryLost(String),
+}
 
 /// What a broker's link is started with.
 pub struct LinkParts<I: Io> {
@@ -55,6 +71,8 @@ pub struct LinkParts<I: Io> {
     pub shards: Vec<Sender<Message<I>>>,
     pub inbox: Receiver<ControlMessage>,
     pub lease: Lease,
+    /// The shards' `Io` reads it.
+    pub clock: ClusterClock,
     /// Set while the metadata shows this broker registered and not fenced.
     pub in_service: Arc<AtomicBool>,
     /// The index of the image that is on disk.
@@ -72,6 +90,7 @@ pub struct Link<D: Door> {
     catch_up: RefCell<CatchUp>,
     shards: Vec<Sender<Message<D::Io>>>,
     lease: Lease,
+    clock: ClusterClock,
     in_service: Arc<AtomicBool>,
     stored_index: Arc<AtomicU64>,
     metrics: LinkMetrics,
@@ -93,7 +112,7 @@ pub struct Link<D: Door> {
 
 impl<D: Door> Link<D> {
     /// Serves until the process was told to end and every shard has closed its partitions, or until it must end: then says why.
-    pub async fn run(door: D, parts: LinkParts<D::Io>) -> Result<(), String> {
+    pub async fn run(door: D, parts: LinkParts<D::Io>) -> Result<(), LinkError> {
         let checkpointer = Checkpointer::load(&door, parts.shards.len()).await;
         let machine = Machine::new(
             parts.registration.id,
@@ -113,6 +132,7 @@ impl<D: Door> Link<D> {
             catch_up: RefCell::default(),
             shards: parts.shards,
             lease: parts.lease,
+            clock: parts.clock,
             in_service: parts.in_service,
             stored_index: parts.stored_index,
             metrics: parts.metrics,
@@ -136,24 +156,36 @@ impl<D: Door> Link<D> {
         link.door.spawn(link.clone().publish());
         link.door.spawn(link.clone().check_failed_leaders());
         link.door.spawn(link.clone().serve_inbox(parts.inbox));
+        let stopped = async { link.stopped().await.map_err(LinkError::Stopped) };
+        select::either(stopped, link.watch_directory()).await
+    }
+
+    async fn watch_directory(&self) -> Result<(), LinkError> {
         loop {
-            let seen = link.changed.generation();
-            if !link.storing.get()
-                && let Some(result) = link.ended.take()
+            self.door.sleep_ms(DIRECTORY_CHECK_MS).await;
+            (self.door.check_directory().await).map_err(LinkError::DirectoryLost)?;
+        }
+    }
+
+    async fn stopped(&self) -> Result<(), String> {
+        loop {
+            let seen = self.changed.generation();
+            if !self.storing.get()
+                && let Some(result) = self.ended.take()
             {
-                let image = link.machine.borrow().image().clone();
-                if link.machine.borrow().served() == link.machine.borrow().applied() {
-                    link.store(image).await;
+                let image = self.machine.borrow().image().clone();
+                if self.machine.borrow().served() == self.machine.borrow().applied() {
+                    self.store(image).await;
                 }
-                link.checkpointer.store(&link.door).await;
-                let patience = link.door.sleep_ms(LAST_REPORT_MS_MAX);
-                select::first(link.checkpointer.report(&link.door), patience).await;
-                if link.closed_clean.get() {
-                    link.mark_disk(false).await;
+                self.checkpointer.store(&self.door).await;
+                let patience = self.door.sleep_ms(LAST_REPORT_MS_MAX);
+                select::first(self.checkpointer.report(&self.door), patience).await;
+                if self.closed_clean.get() {
+                    self.mark_disk(false).await;
                 }
                 return result;
             }
-            link.changed.changed_since(seen).await;
+            self.changed.changed_since(seen).await;
         }
     }
 
@@ -293,7 +325,11 @@ impl<D: Door> Link<D> {
             self.door.sleep_ms(5).await;
         }
         let sent = self.door.now();
+        beat.clock_ms = Some(self.door.host_clock_ms());
         let answer = self.door.invoke(Heartbeat(beat)).await;
+        if let Ok(response) = &answer {
+            self.update_clock(response.clock, sent);
+        }
         if !matches!(answer, Err(Failure::Unreachable)) {
             self.metrics.beaten(self.door.now().nanos_since(sent));
         }
@@ -302,6 +338,17 @@ impl<D: Door> Link<D> {
             goodbye: beat.goodbye,
             answer,
         });
+    }
+
+    fn update_clock(&self, bounds: Option<ClockBounds>, sent: Instant) {
+        if let Some(bounds) = bounds {
+            return (self.clock).update(bounds, sent.as_ms(), self.door.now().as_ms());
+        }
+        // The stored image may be older than a raise of the level.
+        let machine = self.machine.borrow();
+        if !machine.view().fenced && machine.image().feature_level < Level::SAFE_DEFAULTS {
+            self.clock.follow_host();
+        }
     }
 
     /// Follows one controller's stream until it ends or another is to be followed.

@@ -9,11 +9,13 @@ use crate::shard::question::{ControlAnswer, OpenCalls};
 use crate::task::calls::CallId;
 use control_api::frame::{self, ControlFrameReader, KIND_REQUEST, KIND_RESPONSE, KIND_UPDATE};
 use control_api::handshake::{self, Party};
+use control_api::heartbeat::HeartbeatResponse;
 use control_api::ids::{BrokerEpoch, BrokerId, Incarnation, TopicId};
 use control_api::level::{Level, Levels};
 use control_api::message::{MetadataUpdate, OffsetCommit};
 use control_api::secret::Secret;
 use control_api::secured::Credentials;
+use process_support::data_files::PinnedPath;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::atomic::AtomicUsize;
@@ -67,12 +69,13 @@ impl Controller {
                 },
                 Request::Heartbeat(_) => {
                     self.beats.fetch_add(1, Ordering::SeqCst);
-                    Response::Heartbeat {
+                    Response::Heartbeat(HeartbeatResponse {
                         fenced: false,
                         may_shut_down: false,
                         metadata_index: 7,
                         lease_ms: 500,
-                    }
+                        clock: None,
+                    })
                 }
                 Request::WatchMetadata { .. } => return stream_metadata(connection).await,
                 _ => {
@@ -144,6 +147,7 @@ fn start_link(
             addresses: vec![controller],
             credentials: Credentials::default(),
             cluster_id: String::new(),
+            disk_file: Arc::new(PinnedPath::open(data.clone()).unwrap()),
             data,
             boot: "one".to_owned(),
         };
@@ -166,6 +170,7 @@ fn start_link(
             shards: vec![shard],
             inbox,
             lease: Lease::default(),
+            clock: ClusterClock::default(),
             in_service: Arc::default(),
             metrics: LinkMetrics::new(&prometheus::Registry::new()).unwrap(),
         };

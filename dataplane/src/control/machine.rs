@@ -460,6 +460,14 @@ impl Machine {
                 );
                 self.give_up(now, &reason);
             }
+            // It would serve its stored metadata to clients that still bootstrap from it.
+            ControlError::RemovedBroker => {
+                let reason = format!(
+                    "broker {0} was removed from the cluster; to let it join again, run `millrace brokers admit {0}`",
+                    self.broker
+                );
+                self.give_up(now, &reason);
+            }
             // Its metadata would be in a form that this program does not know.
             ControlError::UnsupportedLevel(reason) => self.give_up(now, reason),
             other => {
@@ -681,6 +689,8 @@ impl Machine {
             metadata_index: if has_said_all { self.served() } else { 0 },
             wants_shutdown: self.wants_shutdown,
             goodbye,
+            // The link reads it when it sends the heartbeat.
+            clock_ms: None,
         })
     }
 }

@@ -99,6 +99,7 @@ impl Link {
                 may_shut_down: false,
                 metadata_index,
                 lease_ms: LEASE_MS,
+                clock: None,
             }),
         });
     }
@@ -121,6 +122,7 @@ impl Link {
                 may_shut_down: true,
                 metadata_index: 12,
                 lease_ms: LEASE_MS,
+                clock: None,
             }),
         });
     }

@@ -21,6 +21,6 @@ mod watchdog;
 
 pub use checkpointer::CHECKPOINT_FILE;
 pub use image_file::{ImageError, decode_image, encode_image, load_image};
-pub use link::{Link, LinkParts};
+pub use link::{Link, LinkError, LinkParts};
 pub use metrics::LinkMetrics;
 pub use tokio_door::{Controllers, TokioDoor};

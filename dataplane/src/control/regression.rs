@@ -53,6 +53,7 @@ pub(super) fn check_event(ours: &MetadataImage, event: &MetadataEvent) -> Checke
         | MetadataEvent::BrokerRemoved(_)
         | MetadataEvent::TopicDeleted(_)
         | MetadataEvent::TopicConfigsChanged { .. }
+        | MetadataEvent::DefaultMinIsrSet { .. }
         | MetadataEvent::BrokerConfigsChanged { .. }
         | MetadataEvent::AclsChanged { .. }
         | MetadataEvent::UserChanged { .. }

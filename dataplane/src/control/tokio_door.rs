@@ -19,6 +19,7 @@ use control_api::level::{ClusterLevel, Level};
 use control_api::message::{ControlError, MetadataUpdate, Request, Response};
 use control_api::metadata_stream::MetadataStream;
 use control_api::secured::Credentials;
+use process_support::data_files::PinnedPath;
 use std::future::Future;
 use std::io;
 use std::path::PathBuf;
@@ -46,6 +47,8 @@ pub struct Controllers {
     pub data: PathBuf,
     /// Which boot of the host this is.
     pub boot: String,
+    /// The file that identifies the data directory.
+    pub disk_file: Arc<PinnedPath>,
 }
 
 pub struct TokioDoor {
@@ -56,6 +59,7 @@ pub struct TokioDoor {
     level: ClusterLevel,
     data: PathBuf,
     boot: String,
+    disk_file: Arc<PinnedPath>,
 }
 
 impl TokioDoor {
@@ -67,6 +71,7 @@ impl TokioDoor {
             cluster_id,
             data,
             boot,
+            disk_file,
         } = controllers;
         let party = Party::client(credentials, cluster_id);
         let learnt = load_controllers(&data);
@@ -82,6 +87,7 @@ impl TokioDoor {
             level: level.clone(),
             data,
             boot,
+            disk_file,
         };
         let clients = [door.client.clone(), door.beats.clone()];
         spawn_local(learn_controllers(clients, door.data.clone(), learnt));
@@ -99,6 +105,10 @@ impl Door for TokioDoor {
 
     fn now(&self) -> Instant {
         crate::io::ring::now()
+    }
+
+    fn host_clock_ms(&self) -> i64 {
+        crate::io::ring::host_clock_ms()
     }
 
     async fn sleep_ms(&self, ms: u64) {
@@ -136,6 +146,17 @@ impl Door for TokioDoor {
 
     fn speak_at(&self, level: Level) {
         self.level.raise(level);
+    }
+
+    async fn check_directory(&self) -> Result<(), String> {
+        let file = self.disk_file.clone();
+        if spawn_blocking(move || file.is_gone())
+            .await
+            .unwrap_or(false)
+        {
+            return Err(self.disk_file.path().display().to_string());
+        }
+        Ok(())
     }
 
     async fn mark_disk(&self, unflushed: bool) -> io::Result<()> {

@@ -173,6 +173,7 @@ fn failure(error: &ControlError) -> Option<ErrorCode> {
         | ControlError::DuplicateBroker
         | ControlError::StaleBrokerEpoch
         | ControlError::UnknownBroker
+        | ControlError::RemovedBroker
         | ControlError::WrongCluster(_)
         | ControlError::FencedCommit
         | ControlError::UnsupportedVersion

@@ -5,12 +5,13 @@ use config_tables::config_key::{ConfigKey, ConfigType};
 use config_tables::group_config::{behind, group_keys};
 use config_tables::kafka_settings::{Change, kafka_settings};
 use config_tables::topic_config::{
-    BROKER_KEYS, HANDOVER_KEY, LOG_SCRUB_BYTES_PER_SECOND, LOGGER_KEY, PROCESS_KEYS,
-    REMOTE_BYTES_KEY, REMOTE_PARTITION_BYTES_KEY, REPLICA_LINGER_MS, REPLICA_SLOW_MS, TOPIC_KEYS,
-    broker_key, counts_for_one_broker, listener_key,
+    BROKER_KEYS, DEFAULT_REPLICATION_FACTOR, HANDOVER_KEY, LOG_SCRUB_BYTES_PER_SECOND, LOGGER_KEY,
+    MIN_ISR, PROCESS_KEYS, REMOTE_BYTES_KEY, REMOTE_PARTITION_BYTES_KEY, REPLICA_LINGER_MS,
+    REPLICA_SLOW_MS, TOPIC_KEYS, broker_key, counts_for_one_broker, listener_key,
 };
 use control_api::ids::BrokerId;
-use control_api::image::MetadataImage;
+use control_api::image::{MetadataImage, TopicRecord};
+use control_api::partitions::{default_replication_factor, new_topic_min_isr};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -124,14 +125,14 @@ pub(super) fn of_loggers(levels: &BTreeMap<String, String>) -> Vec<ConfigEntry<'
     entries.collect()
 }
 
-/// Every key of a topic that has `overrides`, as `broker` applies them.
+/// Every key of a topic, as `broker` applies them.
 pub(super) fn of_topic<'a>(
     image: &'a MetadataImage,
     broker: BrokerId,
-    overrides: &'a BTreeMap<String, String>,
+    topic: &'a TopicRecord,
 ) -> Vec<ConfigEntry<'a>> {
     let entries = TOPIC_KEYS.iter().map(|key| {
-        let own = sound_value(key, Some(overrides));
+        let own = sound_value(key, Some(&topic.configs));
         let own = own.map(|value| ConfigSynonym {
             name: key.name,
             value: value.into(),
@@ -140,14 +141,34 @@ pub(super) fn of_topic<'a>(
         let behind = key.broker_key.and_then(broker_key);
         let behind = behind.into_iter();
         let behind = behind.flat_map(|behind| with_default(image, broker, behind));
+        let mut synonyms = Vec::from_iter(own.into_iter().chain(behind));
+        if key.name == MIN_ISR {
+            set_default(&mut synonyms, default_min_isr(image, topic));
+        }
         ConfigEntry {
             key,
-            synonyms: own.into_iter().chain(behind).collect(),
+            synonyms,
             read_only: false,
             otherwise: Some(key.default),
         }
     });
     entries.collect()
+}
+
+/// The response to CreateTopics may describe a topic that the image lacks.
+fn default_min_isr(image: &MetadataImage, topic: &TopicRecord) -> u32 {
+    if image.topics.contains_key(&topic.id) {
+        return image.default_min_isr(topic.id);
+    }
+    let replicas = topic.partitions.first().map_or(1, |it| it.replicas.len());
+    new_topic_min_isr(image.feature_level, replicas)
+}
+
+/// For the defaults that depend on the cluster.
+fn set_default(synonyms: &mut [ConfigSynonym<'_>], value: impl ToString) {
+    if let Some(default) = (synonyms.iter_mut()).find(|it| it.source == ConfigSource::Default) {
+        default.value = value.to_string().into();
+    }
 }
 
 /// Every key of a group for which these are set, as `broker` applies them to groups that it coordinates.
@@ -293,6 +314,9 @@ fn with_default<'a>(
         false => Some((key.name, key.default)),
     };
     synonyms.extend(default.map(|(name, value)| default_of(name, value)));
+    if key.name == DEFAULT_REPLICATION_FACTOR {
+        set_default(&mut synonyms, default_replication_factor(image));
+    }
     synonyms
 }
 
@@ -415,11 +439,23 @@ mod tests {
             .collect()
     }
 
+    fn topic(configs: BTreeMap<String, String>) -> TopicRecord {
+        TopicRecord {
+            id: control_api::ids::TopicId([7; 16]),
+            name: "orders".to_owned(),
+            partitions: Vec::new(),
+            configs,
+        }
+    }
+
     #[test]
     fn a_topics_value_goes_before_the_brokers_and_that_before_the_one_of_all() {
-        let overrides = BTreeMap::from([("retention.ms".to_owned(), "1".to_owned())]);
+        let topic = topic(BTreeMap::from([(
+            "retention.ms".to_owned(),
+            "1".to_owned(),
+        )]));
         let image = image();
-        let entries = of_topic(&image, BrokerId(1), &overrides);
+        let entries = of_topic(&image, BrokerId(1), &topic);
         let entry = entries
             .iter()
             .find(|entry| entry.key.name == "retention.ms")
@@ -494,8 +530,8 @@ mod tests {
     #[test]
     fn every_key_has_a_value() {
         let image = MetadataImage::default();
-        let none = BTreeMap::new();
-        for entry in of_topic(&image, BrokerId(1), &none) {
+        let topic = topic(BTreeMap::new());
+        for entry in of_topic(&image, BrokerId(1), &topic) {
             assert_eq!(entry.in_force().0, Some(entry.key.default));
         }
     }

@@ -220,7 +220,7 @@ async fn encode<I: Io>(
     let configs: Vec<Vec<ConfigEntry<'_>>> = results
         .iter()
         .map(|result| match result {
-            Ok(topic) => config_entries::of_topic(&image, services.broker, &topic.configs),
+            Ok(topic) => config_entries::of_topic(&image, services.broker, topic),
             Err(_) => Vec::new(),
         })
         .collect();

@@ -156,8 +156,8 @@ fn describe<'a>(
     }
     let mut entries = match config_resources::resource(image, broker, kind, name)? {
         ConfigResource::Topic(id) => {
-            let overrides = image.topics.get(&id).map(|topic| &topic.configs);
-            config_entries::of_topic(image, broker, overrides.unwrap_or(&NO_OVERRIDES))
+            let topic = image.topics.get(&id);
+            topic.map_or_else(Vec::new, |it| config_entries::of_topic(image, broker, it))
         }
         ConfigResource::Broker(Some(broker)) => config_entries::of_broker(image, broker, process),
         ConfigResource::Broker(None) => config_entries::of_all_brokers(image),

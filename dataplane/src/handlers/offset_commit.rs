@@ -73,7 +73,7 @@ pub(crate) async fn handle<I: Io>(
     let may_commit = authorize(&context.access, request.group_id);
     let stale = Staleness::of_coordinator(services);
     let image = services.image();
-    let now_ms = services.io.wall_clock_ms();
+    let now_ms = services.io.clock().latest_ms;
     let mut commits: Vec<(ResultSlot, PartitionOffset)> = Vec::new();
     let mut topics: Vec<TopicResult> = Vec::new();
     let mut pace = Pace::default();

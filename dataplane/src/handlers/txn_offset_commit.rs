@@ -43,7 +43,7 @@ pub(crate) async fn handle<I: Io>(
     let version = context.version();
     let allowed = authorize(context, request).and_then(|()| transactions::check_enabled(services));
     let image = services.image();
-    let timestamp_ms = services.io.wall_clock_ms();
+    let timestamp_ms = services.io.clock().latest_ms;
     let (mut commits, mut topics) = (Vec::new(), Vec::new());
     let mut pace = Pace::default();
     for topic in &request.topics {

@@ -8,6 +8,7 @@
 //!    |<-------- Opened: where its log is, its epochs --|
 //!    | Cut: where the logs depart -------------------->|      or Begin, where the leader has less of its past
 //!    |<------------------------- Ready: where it ends -|
+//!    | Arrivals: of back-dated records --------------->|      from feature level 12 on
 //!    | Append, Append, Progress, ... ----------------->|      many partitions beside each other, none waits for an answer
 //!    |<-------------- Stored: of many slots at a time -|
 //!    | Delete: where the log starts now -------------->|      from feature level 5 on
@@ -68,6 +69,8 @@ pub enum ToFollower<'a> {
         at: Offset,
         producers: &'a [u8],
     },
+    /// When the leader's back-dated records arrived, as the log encodes it. It precedes the batches.
+    Arrivals { slot: Slot, arrivals: &'a [u8] },
     /// Whole batches that follow those sent before.
     Append {
         slot: Slot,
@@ -176,6 +179,7 @@ const BUNDLE: u8 = 11;
 /// Only older leaders send it. It has the layout of `BUNDLE`.
 const ROUND_BUNDLE: u8 = 12;
 const RESEND_TO_LEADER: u8 = 13;
+const ARRIVALS: u8 = 14;
 const OPENED: u8 = 65;
 const READY: u8 = 66;
 const STORED: u8 = 67;
@@ -359,6 +363,11 @@ impl ToFollower<'_> {
                 let frame = FrameWriter::new(bytes, CLEANING, 0).u32(slot.0);
                 frame.offset(progress.floor).offset(progress.cleaned).end();
             }
+            ToFollower::Arrivals { slot, arrivals } => {
+                let frame = FrameWriter::new(bytes, ARRIVALS, 0).u32(slot.0);
+                frame.bytes.extend_from_slice(arrivals);
+                frame.end();
+            }
             ToFollower::Close { slot } => FrameWriter::new(bytes, CLOSE, 0).u32(slot.0).end(),
         }
     }
@@ -370,6 +379,7 @@ impl<'a> ToFollower<'a> {
             ToFollower::Open { slot, .. }
             | ToFollower::Cut { slot, .. }
             | ToFollower::Begin { slot, .. }
+            | ToFollower::Arrivals { slot, .. }
             | ToFollower::Append { slot, .. }
             | ToFollower::Progress { slot, .. }
             | ToFollower::Delete { slot, .. }
@@ -436,6 +446,10 @@ impl<'a> ToFollower<'a> {
                     floor: offset(reader)?,
                     cleaned: offset(reader)?,
                 },
+            },
+            ARRIVALS => ToFollower::Arrivals {
+                slot,
+                arrivals: reader.read_bytes(rest(reader))?,
             },
             CLOSE => ToFollower::Close { slot },
             other => return Err(ProtocolError::Kind(other)),

@@ -231,6 +231,16 @@ impl<I: Io> Receiver<I> {
                 followed.subscription.tell();
                 Ok(())
             }
+            ToFollower::Arrivals { arrivals, .. } => {
+                followed.check_append()?;
+                followed.done(
+                    followed
+                        .partition
+                        .log()
+                        .retention()
+                        .adopt_arrivals(arrivals),
+                )
+            }
             ToFollower::Close { .. } => {
                 self.close(slot);
                 Ok(())

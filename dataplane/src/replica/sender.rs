@@ -578,6 +578,11 @@ impl<I: Io> Sender<I> {
                 if let Some(fed) = self.with_slot(slot)
                     && fed.change(|feed| feed.ready(log_end))
                 {
+                    if self.shard.image().feature_level >= Level::SAFE_DEFAULTS {
+                        let arrivals = &fed.partition.log().retention().arrivals();
+                        ToFollower::Arrivals { slot, arrivals }
+                            .write(&mut self.orders.borrow_mut());
+                    }
                     fed.refused_since.set(None);
                     fed.partition
                         .leader()

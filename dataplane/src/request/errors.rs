@@ -53,7 +53,9 @@ pub fn control_error_code(error: &ControlError) -> ErrorCode {
         ControlError::InvalidRequest(_) => ErrorCode::InvalidRequest,
         ControlError::DuplicateBroker => ErrorCode::DuplicateBrokerRegistration,
         ControlError::StaleBrokerEpoch => ErrorCode::StaleBrokerEpoch,
-        ControlError::UnknownBroker => ErrorCode::BrokerIdNotRegistered,
+        ControlError::UnknownBroker | ControlError::RemovedBroker => {
+            ErrorCode::BrokerIdNotRegistered
+        }
         ControlError::WrongCluster(_) => ErrorCode::InconsistentClusterId,
         ControlError::FencedCommit => ErrorCode::IllegalGeneration,
         ControlError::UnsupportedVersion => ErrorCode::UnsupportedVersion,

@@ -77,7 +77,7 @@ async fn check<I: Io>(shard: &Shard<I>, partition: Rc<Partition<I>>, pace: &mut 
     if shard.stopping.get() {
         return false;
     }
-    let now_ms = shard.io.wall_clock_ms();
+    let now_ms = shard.io.clock().earliest_ms;
     let deleted = partition.log().retention().enforce_retention(now_ms).await;
     if let Err(error) = &deleted {
         tracing::error!(partition = %partition.identity(), %error, "cannot delete old segments");

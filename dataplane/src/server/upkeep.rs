@@ -10,13 +10,16 @@ use crate::server::retention_checks::RetentionChecks;
 use crate::shard::cleaner::Cleaner;
 use crate::shard::{Shard, moves, standing};
 use futures::future::join;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 const TICK_MS: u64 = 1000;
 /// Together they bound what recovery has to read after a crash: a partition that has grown much is checkpointed soon, any other
 /// once a minute, because every checkpoint costs the disk several flushes.
 const GROWN_TICKS: u64 = 5;
 const CHECKPOINT_TICKS: u64 = 60;
+/// In this time, a shard checks that the files of so many logs are still there.
+const FILE_CHECK_MS: u64 = 5_000;
+const FILE_CHECKS_MAX: usize = 100;
 
 /// Runs until the shard stops.
 pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {
@@ -24,6 +27,7 @@ pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {
         shard, connections, ..
     } = &*clients;
     shard.io.spawn(keep_files(shard.clone()));
+    shard.io.spawn(check_files(shard.clone()));
     let cleaner = Cleaner::new(shard.clone());
     let (mut indexes, mut replicas_counted_at) = (IndexTrimmer::default(), None);
     while !shard.stopping.get() {
@@ -115,6 +119,21 @@ async fn keep_files<I: Io>(shard: Rc<Shard<I>>) {
     }
 }
 
+/// Goes round the logs at a fixed pace, to find those whose files were removed.
+async fn check_files<I: Io>(shard: Rc<Shard<I>>) {
+    let mut remaining: Vec<Weak<Partition<I>>> = Vec::new();
+    while !shard.stopping.get() {
+        (shard.io.sleep_until(shard.io.now().after_ms(FILE_CHECK_MS))).await;
+        if remaining.is_empty() {
+            remaining.extend(shard.open_partitions().iter().map(Rc::downgrade));
+        }
+        let due = remaining.split_off(remaining.len().saturating_sub(FILE_CHECKS_MAX));
+        for partition in due.iter().filter_map(Weak::upgrade) {
+            partition.log().check_files().await;
+        }
+    }
+}
+
 fn publish_metrics<I: Io>(clients: &Clients<I>, totals: &Totals) {
     let shard = &clients.shard;
     let metrics = &shard.metrics;
@@ -179,6 +198,7 @@ async fn checkpoint<I: Io>(shard: &Shard<I>, mut due: Vec<Rc<Partition<I>>>, end
         }
         if let Err(error) = partition.upkeep().checkpoint().await {
             tracing::error!(partition = %partition.identity(), %error, "cannot write the checkpoint");
+            partition.log().check_files().await;
         }
         if !due.is_empty() {
             let now = shard.io.now();

@@ -180,7 +180,7 @@ impl<I: Io> Cleaner<I> {
         if let Err(error) = partition
             .log()
             .retention()
-            .enforce_retention(io.wall_clock_ms())
+            .enforce_retention(io.clock().earliest_ms)
             .await
         {
             tracing::error!(partition = %partition.identity(), %error, "cannot delete old segments");

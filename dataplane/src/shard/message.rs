@@ -102,6 +102,7 @@ impl Changed {
             | MetadataEvent::PartitionChanged { topic, .. }
             | MetadataEvent::PartitionsAdded { topic, .. }
             | MetadataEvent::MirroredTopicChanged { topic, .. }
+            | MetadataEvent::DefaultMinIsrSet { topic, .. }
             | MetadataEvent::TopicConfigsChanged { topic, .. } => *topic,
             MetadataEvent::ReplicaStateChanged { topic, state, .. } if state.remote.is_some() => {
                 *topic

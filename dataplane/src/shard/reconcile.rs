@@ -17,6 +17,7 @@ use config_tables::topic_config::{
 use control_api::ids::BrokerId;
 use control_api::image::{MetadataImage, TopicRecord};
 use control_api::level::Level;
+use control_api::partitions::topic_config;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -40,6 +41,9 @@ pub fn take<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
     }
     if metadata.image.feature_level >= Level::RESOURCE_LIMITS {
         shard.log_shared.journal.allow_backup();
+    }
+    if metadata.image.feature_level >= Level::SAFE_DEFAULTS {
+        shard.log_shared.track_arrivals();
     }
     if metadata.image.feature_level >= Level::INTERIM_CHECKPOINTS {
         (shard.log_shared).allow_interim_checkpoints(UNCHECKPOINTED_BYTES_MAX);
@@ -83,7 +87,7 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, same_level: bool) {
         .set_delay_ms(linger_ms.unwrap_or_default());
     let was_complete = shard.metadata.complete.replace(metadata.complete);
     let take = |topic: &TopicRecord| {
-        let mut config = TopicConfig::resolve(&topic.configs, &configs);
+        let mut config = topic_config(image, topic, &configs);
         if let Some(mirrored) = image.mirrors.topics.get(&topic.id) {
             config = config.mirrored(mirrored.is_promoted());
         }

@@ -90,7 +90,7 @@ impl<'a, I: Io> Job<'a, I> {
         let config = &shard.partitions.topic_with_id(key.topic)?.config;
         let end = Offset(remote.end());
         let limits = (config.retention_bytes, config.retention_ms);
-        let now_ms = shard.io.wall_clock_ms();
+        let now_ms = shard.io.clock().earliest_ms;
         let from = end.max(log.log_start());
         Some(Job {
             shard,

@@ -311,7 +311,7 @@ impl<I: Io> Coordinator<I> {
                     joined = (slot.state.borrow_mut()).add_reserved(
                         &partitions,
                         io.now(),
-                        io.wall_clock_ms(),
+                        io.clock().latest_ms,
                     );
                     is_confirmed = true;
                     self.schedule(&slot);

@@ -76,7 +76,7 @@ pub(super) enum Duty {
 
 /// Signed, because a loaded id may be idle since before the monotonic clock began.
 pub(super) fn millis(at: Instant) -> i64 {
-    (at.0 / 1_000_000) as i64
+    at.as_ms()
 }
 
 /// For how long a loaded record counts as idle.

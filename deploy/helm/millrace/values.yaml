@@ -69,7 +69,7 @@ job:
   # As a hook, the job is replaced at each upgrade, and Helm waits for it. Turn this off to apply the output of `helm template`.
   # That also turns off upgrade.rolloutJob.
   helmHook: true
-  # Also of the rollout's jobs.
+  # Also of the job that forms the cluster, and of the rollout's jobs.
   podAnnotations: {}
 
 upgrade:

@@ -219,6 +219,7 @@ async fn run(
             _ => io.another_shard(),
         };
         let shard_io = shard_io.on_thread(1 + seat.id.0);
+        let shard_io = shard_io.with_clock(assembly.link.clock.clone());
         let store = bucket.as_ref().map(|it| it.access(shard_io.clone()));
         let sockets = Vec::from_iter(listener.take());
         let (shard, serving) =
@@ -238,7 +239,8 @@ async fn run(
             stopped.set(stopped.get() + 1);
         });
     }
-    Link::run(SimDoor::new(io, options.id, control), assembly.link).await
+    let ended = Link::run(SimDoor::new(io, options.id, control), assembly.link).await;
+    ended.map_err(|error| error.to_string())
 }
 
 /// A thread has other things to do at times, so one shard hears of something later than another.

@@ -23,9 +23,12 @@ use controlplane::restore::snapshot::Restored;
 use dataplane::io::Instant;
 use dataplane::task::event::Event;
 
+use crate::sim::SimOptions;
+
 mod backend;
 
 pub const SESSION_MS: u64 = 1_000;
+pub const CLOCK_JUMP_HOLD_MS: u64 = 3_000;
 
 /// A simulated disk without a limit has no size to report.
 const UNLIMITED_DISK: DiskUse = DiskUse {
@@ -38,6 +41,7 @@ const SMALL_MEMORY_BYTES: usize = 2 << 20;
 const HANDLER_CONFIG: HandlerConfig = HandlerConfig {
     node: 1,
     session_timeout: Duration::from_millis(SESSION_MS),
+    clock_jump_hold: Duration::from_millis(CLOCK_JUMP_HOLD_MS),
     memory_bytes: 1 << 30,
     // Small enough that replies span pages.
     pages: PageLimits {
@@ -99,6 +103,8 @@ pub struct ControlPlane {
     pub has_small_budgets: bool,
     /// How often packed transactional ids were evicted.
     pub evictions: u64,
+    /// The host's clock minus the simulated monotonic time.
+    pub clock_offset_ms: i64,
 }
 
 impl Default for ControlPlane {
@@ -142,6 +148,7 @@ impl ControlPlane {
             balances: false,
             has_small_budgets: false,
             evictions: 0,
+            clock_offset_ms: SimOptions::seeded(0).wall_clock_ms,
         };
         control.propose(&MetaCommand::Bootstrap {
             cluster_id: cluster_id.to_owned(),
@@ -288,6 +295,7 @@ impl ControlPlane {
             offsets,
             last,
             changed,
+            clock_offset_ms: self.clock_offset_ms,
             ..ControlPlane::new()
         };
         (self.changes, self.digests) = (Vec::new(), [(last, meta.digest())].into());

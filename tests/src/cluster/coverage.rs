@@ -103,6 +103,10 @@ pub enum Effect {
     /// A promoted partition had records in the destination's object store.
     TieredCopyPromoted,
     MovedBetweenShards,
+    BrokerClockJumped,
+    ControllerClockJumped,
+    DataDirectoryVanished,
+    PartitionDirectoryVanished,
     LargestOwnerRefused,
     OldCommitRepeated,
     PackedIdEvicted,

@@ -88,6 +88,7 @@ impl Damage {
     }
 
     /// Destroys records of one replica, or of all replicas of the broker if its disk is restored or its journal is hit. The broker is started by the caller.
+    /// False if nothing may be destroyed.
     pub(super) fn destroy(
         &mut self,
         cluster: &mut Cluster,
@@ -95,7 +96,7 @@ impl Damage {
         kind: Kind,
         broker: BrokerId,
         place: &Place,
-    ) {
+    ) -> bool {
         let is_alive = cluster.is_alive(broker);
         // Without its checkpoint, a broker cannot vouch for any of its replicas.
         let hits_checkpoint = !is_alive && cluster.draw(6) == 0;
@@ -108,7 +109,7 @@ impl Damage {
         for place in places {
             let end = committed_end(cluster, work, &place);
             if !may_destroy(cluster, work, broker, &place, end) {
-                return;
+                return false;
             }
             damaged.push(Unrepaired {
                 broker,
@@ -129,10 +130,19 @@ impl Damage {
                 damage_file(cluster, kind, broker, &path, effects)
             }
             Kind::BitFlip => flip_in_segment(cluster, work, &damaged[0]),
+            Kind::VanishingDirectory => {
+                let directory = stored::directory(place);
+                remove(
+                    cluster,
+                    broker,
+                    &directory,
+                    Effect::PartitionDirectoryVanished,
+                )
+            }
             _ => remove_records(cluster, broker, place),
         };
         if !is_done {
-            return;
+            return false;
         }
         for one in &damaged {
             tracing::debug!(?kind, %broker, place = %one.place, one.end, is_alive, "damaged");
@@ -148,6 +158,7 @@ impl Damage {
             }
         }
         self.unrepaired.extend(damaged);
+        true
     }
 
     fn restore(&mut self, cluster: &mut Cluster, broker: BrokerId, all: &[Unrepaired]) -> bool {

@@ -202,6 +202,10 @@ impl Door for SimDoor {
         self.io.now()
     }
 
+    fn host_clock_ms(&self) -> i64 {
+        self.io.host_clock_ms()
+    }
+
     async fn sleep_ms(&self, ms: u64) {
         self.io.sleep_until(self.io.now().after_ms(ms)).await;
     }
@@ -298,6 +302,12 @@ impl Door for SimDoor {
 
     fn speak_at(&self, level: Level) {
         self.level.raise(level);
+    }
+
+    async fn check_directory(&self) -> Result<(), String> {
+        let path = Path::new(DATA).join(DISK_FILE);
+        let found = read(&self.io, &path).await;
+        found.map(drop).ok_or_else(|| path.display().to_string())
     }
 
     async fn mark_disk(&self, unflushed: bool) -> io::Result<()> {

@@ -44,9 +44,13 @@ pub enum Kind {
     SmallBudgets,
     /// The cluster has a continuous backup, which is restored during and after the faults.
     Backup,
+    /// One server's clock jumps by up to a month, and the checks allow nothing for it.
+    WrongClock,
+    /// The data directory, or a partition's, is removed while its broker runs.
+    VanishingDirectory,
 }
 
-const NAMES: [(Kind, &str); 21] = [
+const NAMES: [(Kind, &str); 23] = [
     (Kind::Retention, "retention"),
     (Kind::Recycling, "recycling"),
     (Kind::DeleteRecords, "delete-records"),
@@ -68,6 +72,8 @@ const NAMES: [(Kind, &str); 21] = [
     (Kind::ShardMoves, "shard-moves"),
     (Kind::SmallBudgets, "small-budgets"),
     (Kind::Backup, "backup"),
+    (Kind::WrongClock, "wrong-clock"),
+    (Kind::VanishingDirectory, "vanishing-directory"),
 ];
 
 /// Recycling takes megabytes of records, so fewer seeds draw it.

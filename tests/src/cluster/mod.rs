@@ -9,6 +9,7 @@
 //!     ├── mirror.rs    a second cluster that mirrors this one
 //!     ├── backup.rs    restores copies of the bucket, and checks the reported recovery point
 //!     ├── troubles.rs  crashes, lost power and disks, cuts, stops, clocks
+//!     │     ├── wrong_clock.rs, vanishing.rs  a clock that is off by weeks, directories that are removed
 //!     │     └── scenarios.rs, damage.rs  unclean elections, restored disks, flipped bits, missing files (kinds.rs says which)
 //!     ├── balancing.rs  decommissions and dead brokers, and what must hold of the balancer
 //!     ├── healing.rs   replacing a dead broker must not fill the other disks
@@ -55,7 +56,9 @@ mod small_budgets;
 pub mod stored;
 pub mod transactional;
 pub mod troubles;
+mod vanishing;
 pub mod workload;
+mod wrong_clock;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -83,6 +86,7 @@ const LOOK_MS: u64 = 50;
 
 /// The host of all clients.
 const CLIENTS: &str = "clients";
+const CONTROLLERS: &str = "controllers";
 
 /// The last process of each broker, whether it lives or not.
 pub type Processes = Rc<RefCell<BTreeMap<BrokerId, Process>>>;
@@ -142,7 +146,7 @@ impl Cluster {
     ) -> Cluster {
         let simulation = Simulation::new(options);
         let control = Rc::new(RefCell::new(control));
-        start_controllers(&simulation.boot("controllers"), &control);
+        start_controllers(&simulation.boot(CONTROLLERS), &control);
         let clients = simulation.boot(CLIENTS);
         let mut cluster = Cluster {
             bucket: has_store.then(|| Bucket::new(clients.clone(), control.clone())),
@@ -373,7 +377,9 @@ fn start_controllers(host: &SimIo, control: &Rc<RefCell<ControlPlane>>) {
     host.spawn(async move {
         loop {
             io.sleep_until(io.now().after_ms(LOOK_MS)).await;
-            control.borrow_mut().tick(io.now());
+            let mut control = control.borrow_mut();
+            control.clock_offset_ms = io.host_clock_ms() - io.now().as_ms();
+            control.tick(io.now());
         }
     });
 }

@@ -29,7 +29,8 @@ pub(super) fn destroy_records(
     (broker, place): (BrokerId, &Place),
 ) {
     if kind == Kind::BitFlip && cluster.draw(3) == 0 {
-        return damage.destroy(cluster, work, kind, broker, place);
+        damage.destroy(cluster, work, kind, broker, place);
+        return;
     }
     let mut stopped = Vec::new();
     if work.habits.in_sync_min > 1 && cluster.draw(2) == 0 {

@@ -12,7 +12,8 @@ use super::kinds::Kind;
 use super::losses::{Loss, Losses};
 use super::partial_faults::PartialFault;
 use super::workload::Work;
-use super::{CLIENTS, Cluster, balancing, full_disk, host, keyed, scenarios};
+use super::wrong_clock::WrongClock;
+use super::{CLIENTS, Cluster, balancing, full_disk, host, keyed, scenarios, vanishing};
 use crate::sim::{CrashKind, FileFault, SimIo};
 
 /// Brokers refuse records of more than an hour ahead.
@@ -81,6 +82,7 @@ enum Lasting {
 pub struct Troubles {
     losses: Losses,
     pub(super) damage: Damage,
+    wrong_clock: Option<WrongClock>,
     /// What goes on, and until when.
     lasting: Vec<(Instant, Lasting)>,
 }
@@ -90,7 +92,9 @@ impl Troubles {
     pub(super) fn begin_beside(&mut self, cluster: &mut Cluster, work: &Work) {
         let trouble = draw(cluster);
         tracing::debug!(?trouble, "drawn for the second cluster");
-        if !matches!(trouble, Trouble::LogFails) {
+        let has_wrong_clock = work.habits.kinds.has(Kind::WrongClock);
+        let is_skipped = has_wrong_clock && matches!(trouble, Trouble::Clock(_));
+        if !is_skipped && !matches!(trouble, Trouble::LogFails) {
             self.go_through(cluster, work, trouble);
         }
     }
@@ -183,6 +187,16 @@ impl Troubles {
                 self.last(cluster, ms, Lasting::Partial(fault));
                 cluster.pass(ms / 2);
             }
+            Kind::WrongClock => self.jump_clock(cluster),
+            Kind::VanishingDirectory if may_lose && cluster.is_in_service(broker) => {
+                // A broker that is paused, or whose disk hangs, notices nothing.
+                self.end_all(cluster);
+                if cluster.draw(2) == 0 {
+                    vanishing::remove_partition(cluster, work, &mut self.damage, broker, &place);
+                } else if (self.losses).allow(broker, Loss::Disk, &cluster.control.borrow()) {
+                    vanishing::remove_data(cluster, broker);
+                }
+            }
             Kind::SilentConnection => silence(cluster, broker),
             Kind::Journal => {
                 let damage = may_lose.then_some(&mut self.damage);
@@ -190,6 +204,11 @@ impl Troubles {
             }
             _ => {}
         }
+    }
+
+    fn jump_clock(&mut self, cluster: &Cluster) {
+        let clock = (self.wrong_clock).get_or_insert_with(|| WrongClock::draw(cluster));
+        clock.jump(cluster);
     }
 
     /// Whether one more copy of the records may go: no earlier loss is unknown to the controllers or unrepaired.
@@ -265,6 +284,9 @@ impl Troubles {
                 cluster.simulation.slow_disk(&host(broker), times);
             }
             Trouble::FullDisk(broker, ms) => self.last(cluster, ms, Lasting::FullDisk(broker)),
+            Trouble::Clock(_) if work.habits.kinds.has(Kind::WrongClock) => {
+                self.jump_clock(cluster)
+            }
             Trouble::Clock(broker) => {
                 let ahead = cluster.clients.random_u64() % (2 * CLOCK_MS_MAX);
                 let mut ahead_ms = ahead as i64 - CLOCK_MS_MAX as i64;

@@ -256,6 +256,7 @@ impl World {
                         may_shut_down: record.shutting_down || record.fenced,
                         metadata_index: image.index,
                         lease_ms: (SESSION_MS / 2) as u32,
+                        clock: None,
                     }
                 });
                 Heard::Beat {

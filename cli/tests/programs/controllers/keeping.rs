@@ -8,6 +8,7 @@ use control_api::level::Level;
 use control_api::message::{ControlError, OffsetCommit, Request, Response};
 use control_api::secret::Secret;
 use controlplane::config::{NodeConfig, Times};
+use controlplane::operator::init_quorum;
 use controlplane::running::RunningNode;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -50,6 +51,7 @@ impl Alone {
             Party::client(Secret::none(), String::new()),
             Role::Operator,
         );
+        init_quorum(&client, PATIENCE).await.unwrap();
         // What is committed for a topic that does not exist would not stay.
         let broker = support::Broker::register(&client, 1, 1).await.unwrap();
         broker.beat(&client).await.unwrap();

@@ -321,6 +321,8 @@ async fn a_broker_that_never_returns_is_removed_and_what_only_it_has_is_said_to_
         "{again}"
     );
     // It was not gone after all.
+    assert!(support::Broker::register(&client, 7, 2).await.is_err());
+    cluster.operate("brokers admit 7", 1).await.unwrap();
     let broker = support::Broker::register(&client, 7, 2).await.unwrap();
     broker.beat(&client).await.unwrap();
     let (_, topics) = ask_json(&cluster, "topics");

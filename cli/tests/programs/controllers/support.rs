@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::sleep;
 
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_millrace-controller");
@@ -201,7 +201,8 @@ impl Cluster {
         let flags = flags
             .into_iter()
             .flat_map(|(flag, value)| [flag.to_owned(), value]);
-        std::iter::once("serve".to_owned())
+        ["serve".to_owned(), "--auto-init".to_owned()]
+            .into_iter()
             .chain(flags)
             .chain(self.credential_flags())
             .chain(self.options.clone())
@@ -476,6 +477,7 @@ impl Broker {
             metadata_index: self.epoch.0,
             wants_shutdown: false,
             goodbye: false,
+            clock_ms: Some(UNIX_EPOCH.elapsed().unwrap().as_millis() as i64),
         }
     }
 
@@ -486,7 +488,7 @@ impl Broker {
             ..self.heartbeat()
         };
         let left = client.call(Request::Heartbeat(goodbye), PATIENCE).await;
-        assert!(matches!(left, Ok(Response::Heartbeat { fenced: true, .. })));
+        assert!(matches!(left, Ok(Response::Heartbeat(it)) if it.fenced));
     }
 
     /// Answers whether the broker is fenced.
@@ -495,7 +497,7 @@ impl Broker {
             .call(Request::Heartbeat(self.heartbeat()), PATIENCE)
             .await?
         {
-            Response::Heartbeat { fenced, .. } => Ok(fenced),
+            Response::Heartbeat(response) => Ok(response.fenced),
             other => panic!("{other:?}"),
         }
     }

@@ -80,6 +80,8 @@ pub fn changes<'a>(
             validate_only: false,
         } => Box::new(changes.iter().map(quota)),
         Request::UnregisterBroker { broker } => one(Change::new("unregister_broker", broker, "")),
+        Request::AdmitBroker { broker } => one(Change::new("admit_broker", broker, "")),
+        Request::InitQuorum => one(Change::new("init_quorum", ALL, "")),
         Request::ChangeQuorum { group, change } => one(quorum(*group, change)),
         Request::RaiseFeatureLevel {
             level,

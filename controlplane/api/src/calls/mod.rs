@@ -8,10 +8,10 @@ mod replies;
 mod table;
 
 pub use self::replies::{
-    DiskCheck, HeartbeatResponse, ProducerIdBlock, QuorumProgress, Registration, Reply, Results,
-    TopicResults,
+    DiskCheck, ProducerIdBlock, QuorumProgress, Registration, Reply, Results, TopicResults,
 };
 pub use self::table::*;
+pub use crate::heartbeat::HeartbeatResponse;
 use crate::message::{ControlError, Response};
 use std::marker::PhantomData;
 

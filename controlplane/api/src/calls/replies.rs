@@ -1,8 +1,10 @@
 //! The types that calls return, and the [`Response`] that carries each.
 
 use crate::balancing::BalancerStatus;
+use crate::clock::{ClockBounds, ClockStatus};
 use crate::groups::parts::GroupPage;
 use crate::groups::{GroupSummaries, StoredGroup};
+use crate::heartbeat::HeartbeatResponse;
 use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, TopicId};
 use crate::image::TopicRecord;
 use crate::message::{CommittedOffset, ControlError, NodeStatus, QuorumStatus, Response};
@@ -40,16 +42,6 @@ pub type TopicResults = Vec<Result<TopicRecord, ControlError>>;
 pub struct Registration {
     pub epoch: BrokerEpoch,
     pub cluster_id: String,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HeartbeatResponse {
-    pub fenced: bool,
-    pub may_shut_down: bool,
-    /// The index of the leader's metadata image.
-    pub metadata_index: u64,
-    /// How long the broker may consider itself registered without another heartbeat: half of its session.
-    pub lease_ms: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,7 +100,9 @@ macro_rules! reply {
 }
 
 reply! { Registered { epoch, cluster_id } as Registration }
-reply! { Heartbeat { fenced, may_shut_down, metadata_index, lease_ms } as HeartbeatResponse }
+reply! { Heartbeat(HeartbeatResponse) }
+reply! { Clock(Option<ClockBounds>) }
+reply! { Clocks(ClockStatus) }
 reply! { ProducerIds { first, count } as ProducerIdBlock }
 reply! { DiskChecked { is_older } as DiskCheck }
 reply! { Done(Results), len }

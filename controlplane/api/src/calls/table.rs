@@ -15,10 +15,12 @@ use super::{
     Reply, Results, TopicResults,
 };
 use crate::balancing::{BalancerStatus, ShardReport};
+use crate::clock::{ClockBounds, ClockStatus};
 use crate::failures::FailureKind;
 use crate::frame::{META_GROUP as META, OFFSETS_GROUP as OFFSETS};
 use crate::groups::parts::{GroupPage, PageStart};
 use crate::groups::{CoordinatorClaim, GroupChange, GroupSummaries, LogEnd, StoredGroup};
+use crate::heartbeat::HeartbeatWithoutClock;
 use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, Position, RegisteredBroker, TopicId};
 use crate::level::Level;
 use crate::message::{
@@ -53,9 +55,12 @@ calls! {
     16 RegisterBroker(registration: BrokerRegistration) was [1 below 4: RegistrationWithoutDisk]
         -> Registration, META, Level::FIRST;
     /// Renews the broker's session, which only the leader keeps.
-    17 Heartbeat(heartbeat: BrokerHeartbeat) -> HeartbeatResponse, META, Level::FIRST;
+    17 Heartbeat(heartbeat: BrokerHeartbeat) was [1 below 12: HeartbeatWithoutClock]
+        -> HeartbeatResponse, META, Level::FIRST;
     /// Removes a broker that is gone for good. It is refused while the broker has a session.
     36 UnregisterBroker { broker: BrokerId } -> (), META, Level(2);
+    /// Lets a removed broker register again.
+    100 AdmitBroker { broker: BrokerId } -> (), META, Level::SAFE_DEFAULTS;
     /// Replaces the listeners of a broker.
     11 SetEndpoints { broker: RegisteredBroker, endpoints: Vec<Endpoint> } -> (), META, Level::SECURITY;
     23 AllocateProducerIds { broker: BrokerId, epoch: BrokerEpoch } -> ProducerIdBlock, META, Level::FIRST;
@@ -77,6 +82,11 @@ calls! {
     33 DescribeQuorum { group: u8, by_leader: bool } -> QuorumStatus, *group, Level::FIRST;
     /// Changes the members of a Raft group. The caller repeats it until it is done.
     34 ChangeQuorum { group: u8, change: QuorumChange } -> QuorumProgress, *group, Level::FIRST;
+    /// Forms a new cluster if no controller has one. The caller repeats it until it is done.
+    101 InitQuorum -> QuorumProgress, META, Level::SAFE_DEFAULTS;
+    /// A controller's part of what heartbeats do for the clocks of brokers. It is not stored.
+    102 ReportClock { controller: u64, clock_ms: i64 } -> Option<ClockBounds>, META, Level::SAFE_DEFAULTS;
+    103 DescribeClocks -> ClockStatus, META, Level::SAFE_DEFAULTS;
     /// It is refused unless every controller and broker supports the level.
     35 RaiseFeatureLevel { level: Level, validate_only: bool } -> (), META, Level::FIRST;
 

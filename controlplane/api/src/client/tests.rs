@@ -3,6 +3,7 @@
 use super::*;
 use crate::frame::META_GROUP;
 use crate::handshake;
+use crate::heartbeat::HeartbeatResponse;
 
 use tokio::net::TcpListener;
 
@@ -50,12 +51,13 @@ fn client(addresses: Vec<String>) -> ControlClient {
 }
 
 fn heartbeat() -> Response {
-    Response::Heartbeat {
+    Response::Heartbeat(HeartbeatResponse {
         fenced: false,
         may_shut_down: false,
         metadata_index: 5,
         lease_ms: 500,
-    }
+        clock: None,
+    })
 }
 
 async fn call(client: &ControlClient) -> Result<Response, ClientError> {

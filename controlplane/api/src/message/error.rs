@@ -49,6 +49,8 @@ pub enum ControlError {
     UnknownCredential,
     #[error("the transaction is no longer open")]
     TransactionEnded,
+    #[error("the broker was removed from the cluster")]
+    RemovedBroker,
 }
 
 impl ControlError {
@@ -78,6 +80,7 @@ impl ControlError {
             | ControlError::UnsupportedVersion
             | ControlError::UnknownCredential
             | ControlError::TransactionEnded
+            | ControlError::RemovedBroker
             | ControlError::UnknownGroup => self.clone(),
         }
     }

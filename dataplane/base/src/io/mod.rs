@@ -20,6 +20,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 pub use budget::{Charge, MemoryBudget};
+pub use control_api::clock::{ClockReading, ClusterClock};
 
 pub use ::ring::directory::VolumeBytes;
 pub use ::ring::memory::{Buffer, Pool, Slice, WriteLease};
@@ -37,6 +38,10 @@ impl Instant {
 
     pub fn after_nanos(self, nanos: u64) -> Instant {
         Instant(self.0.saturating_add(nanos))
+    }
+
+    pub fn as_ms(self) -> i64 {
+        (self.0 / 1_000_000) as i64
     }
 
     /// Nanoseconds from `earlier` to `self`, 0 if `earlier` is later.
@@ -139,12 +144,14 @@ pub trait Io: Clone + 'static {
     fn coarse_now(&self) -> Instant {
         self.now()
     }
-    /// Milliseconds since 1970, for record timestamps and retention only.
-    fn wall_clock_ms(&self) -> i64;
-    /// Nanoseconds since 1970.
-    fn wall_clock_nanos(&self) -> u64 {
-        (self.wall_clock_ms() as u64).wrapping_mul(1_000_000)
+    /// The cluster's time. Stamps and expiry use its bounds.
+    fn clock(&self) -> ClockReading;
+    /// The cluster's time as clients see it, in milliseconds since 1970.
+    fn wall_clock_ms(&self) -> i64 {
+        self.clock().wall_ms
     }
+    /// The host's clock, in nanoseconds since 1970.
+    fn wall_clock_nanos(&self) -> u64;
     /// Predictable; not for secrets.
     fn random_u64(&self) -> u64;
     /// Fills `bytes` for use as a nonce. The default is reproducible and suits a simulation only; a real world asks the operating system.

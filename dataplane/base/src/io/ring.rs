@@ -14,8 +14,8 @@ use ::ring::{Listener, Reservation, Ring, Socket};
 
 use super::open_files::{OpenFiles, RingFile};
 use super::{
-    Buffer, Charge, FilePosition, Gather, GatherPart, Instant, Io, OpenMode, Slice, VolumeBytes,
-    WriteDurability, WriteLeases,
+    Buffer, Charge, ClockReading, ClusterClock, FilePosition, Gather, GatherPart, Instant, Io,
+    OpenMode, Slice, VolumeBytes, WriteDurability, WriteLeases,
 };
 use super::{resolver, workers};
 
@@ -35,19 +35,20 @@ pub struct RingIo {
 
 /// For each clock, the ring's turn in which it was last read, and its value.
 struct CachedClocks {
-    wall_ms: Cell<(u64, i64)>,
+    cluster: ClusterClock,
+    reading: Cell<(u64, ClockReading)>,
     monotonic: Cell<(u64, Instant)>,
 }
 
 impl RingIo {
     /// On the thread that made the ring.
     pub fn new(ring: Ring) -> RingIo {
-        RingIo::with_files_max(ring, usize::MAX)
+        RingIo::of_shard(ring, usize::MAX, ClusterClock::default())
     }
 
     /// A turn is over in less than a millisecond, unless there is very much to do.
     #[inline]
-    fn once_per_turn<T: Copy>(&self, cached: &Cell<(u64, T)>, read: fn() -> T) -> T {
+    fn once_per_turn<T: Copy>(&self, cached: &Cell<(u64, T)>, read: impl FnOnce() -> T) -> T {
         let turn = self.ring.turn();
         if cached.get().0 != turn {
             cached.set((turn, read()));
@@ -61,7 +62,7 @@ impl RingIo {
     }
 
     /// Keeps at most `files_max` closable files open.
-    pub fn with_files_max(ring: Ring, files_max: usize) -> RingIo {
+    pub fn of_shard(ring: Ring, files_max: usize, cluster: ClusterClock) -> RingIo {
         // The standard library's hasher takes its keys from the operating system's randomness.
         let seed = RandomState::new().hash_one(std::process::id());
         RingIo {
@@ -69,7 +70,8 @@ impl RingIo {
             ring,
             random_state: Rc::new(Cell::new(seed)),
             clocks: Rc::new(CachedClocks {
-                wall_ms: Cell::new((0, read_wall_clock_ms())),
+                reading: Cell::new((0, cluster.read(host_clock_ms(), now().as_ms()))),
+                cluster,
                 monotonic: Cell::new((0, now())),
             }),
         }
@@ -118,8 +120,10 @@ impl Io for RingIo {
         self.once_per_turn(&self.clocks.monotonic, now)
     }
 
-    fn wall_clock_ms(&self) -> i64 {
-        self.once_per_turn(&self.clocks.wall_ms, read_wall_clock_ms)
+    #[inline]
+    fn clock(&self) -> ClockReading {
+        let read = || (self.clocks.cluster).read(host_clock_ms(), self.coarse_now().as_ms());
+        self.once_per_turn(&self.clocks.reading, read)
     }
 
     fn wall_clock_nanos(&self) -> u64 {
@@ -381,7 +385,8 @@ fn read_wall_clock() -> Duration {
     since_1970.unwrap_or_default()
 }
 
-fn read_wall_clock_ms() -> i64 {
+/// Milliseconds since 1970. Shards use [`Io::clock`].
+pub fn host_clock_ms() -> i64 {
     i64::try_from(read_wall_clock().as_millis()).unwrap_or(i64::MAX)
 }
 

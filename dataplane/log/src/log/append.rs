@@ -1,12 +1,14 @@
 //! Appends: gives a batch its offsets and leader epoch, checks its producer's sequence, and hands it to the writer.
 
 use std::cell::{Cell, RefCell};
+use std::ops::Range;
 use std::rc::Rc;
 
 use control_api::ids::LeaderEpoch;
 use wire::{BATCH_HEADER_BYTES, Batch, TimestampType};
 
-use crate::io::Io;
+use crate::io::{ClockReading, Io};
+use crate::log::arrivals::is_backdated;
 use crate::log::checkpointer::Checkpointer;
 use crate::log::format::stamp::{Stamp, stamped_header};
 use crate::log::limits::{BATCH_BYTES_MAX, SEGMENT_BYTES_MAX};
@@ -62,13 +64,13 @@ impl<I: Io> Appender<'_, I> {
             return Ok(known);
         }
         self.producers.borrow().check_transaction(&batch.header)?;
-        let now_ms = state.io.wall_clock_ms();
+        let clock = state.io.clock();
         let stamp = Stamp {
             base_offset: state.progress.log_end(),
             epoch,
-            log_append_time: state.config.get().log_append_time.then_some(now_ms),
+            log_append_time: state.config.get().log_append_time.then_some(clock.wall_ms),
         };
-        self.append_stamped(batch, stamp, acknowledgement, now_ms, now_ms)
+        self.append_stamped(batch, stamp, acknowledgement, clock, clock.latest_ms)
     }
 
     /// As a follower: takes a batch of the leader's log as it is, with its offsets and epoch, and copies it once. It begins at the log's
@@ -98,9 +100,9 @@ impl<I: Io> Appender<'_, I> {
         if stamp.base_offset != due || newest.is_some_and(|newest| stamp.epoch < newest) {
             return Err(AppendError::OutOfOrder);
         }
-        let now_ms = state.io.wall_clock_ms();
-        let active_ms = self.active_ms(header, now_ms);
-        let taken = self.append_stamped(batch, stamp, acknowledgement, now_ms, active_ms)?;
+        let clock = state.io.clock();
+        let active_ms = self.active_ms(header, clock.latest_ms);
+        let taken = self.append_stamped(batch, stamp, acknowledgement, clock, active_ms)?;
         state
             .epochs
             .borrow_mut()
@@ -130,10 +132,11 @@ impl<I: Io> Appender<'_, I> {
         batch: &Batch<'_>,
         stamp: Stamp,
         acknowledgement: Acknowledgement,
-        now_ms: i64,
+        clock: ClockReading,
         active_ms: i64,
     ) -> Result<Appended, AppendError> {
         let state = self.state;
+        let now_ms = clock.wall_ms;
         let header = &batch.header;
         let bytes = batch.bytes.len();
         if bytes > BATCH_BYTES_MAX {
@@ -180,6 +183,13 @@ impl<I: Io> Appender<'_, I> {
             active.segment.base <= base_offset,
             "a batch must not precede its segment"
         );
+        if is_backdated(max_timestamp, clock.latest_ms) {
+            self.record_arrival(
+                base_offset..next_offset,
+                active.segment.base,
+                clock.latest_ms,
+            );
+        }
         self.checkpointer.note_appended(bytes);
         let log_append_time_ms = log_append_time.unwrap_or(-1);
         if header.producer_id >= 0 || header.records_count == 0 {
@@ -193,6 +203,14 @@ impl<I: Io> Appender<'_, I> {
             duplicate: false,
             forgotten: false,
         })
+    }
+
+    #[cold]
+    fn record_arrival(&self, offsets: Range<Offset>, segment: Offset, now_ms: i64) {
+        let mut arrivals = self.state.arrivals.borrow_mut();
+        if self.state.shared.tracks_arrivals.get() && !arrivals.is_known(offsets.start) {
+            arrivals.record(offsets, segment, now_ms);
+        }
     }
 
     fn note_producer(

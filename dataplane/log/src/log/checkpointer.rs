@@ -338,6 +338,7 @@ impl<I: Io> Checkpointer<I> {
                 closed.map(|segment| segment.summary()).collect()
             }),
             producers,
+            arrivals: state.arrivals.borrow().clone(),
         }
     }
 }

@@ -94,6 +94,11 @@ impl<I: Io> Log<I> {
         shared.journal.check_open(directory)?;
         let synced = shared.synced_segments.borrow().take(directory);
         let found = recover(&io, directory, config, synced).await?;
+        let (mut arrivals, covered_end) = found.arrivals.clone();
+        arrivals.truncate(covered_end);
+        if shared.tracks_arrivals.get() {
+            found.estimate_arrivals(&io, &mut arrivals).await;
+        }
         // The journal may have failed meanwhile.
         shared.journal.check_open(directory)?;
         found.active.segment.start_clock(&io, &config);
@@ -101,6 +106,7 @@ impl<I: Io> Log<I> {
             io,
             shared,
             directory: directory.to_path_buf(),
+            arrivals: RefCell::new(arrivals),
             config: Cell::new(config),
             lifecycle: Cell::new(Lifecycle::Open),
             io_watch: IoWatch::reporting_to(Rc::clone(&owner)),

@@ -72,7 +72,7 @@ impl<I: Io> TieredProducers<'_, I> {
             stored.sequences_before(self.state.progress.log_start()),
         );
         earlier.expire(
-            state.io.wall_clock_ms(),
+            state.io.clock().latest_ms,
             self.state.config.get().producer_expiration_ms,
         );
         self.producers.borrow_mut().add_earlier(&earlier);

@@ -26,12 +26,14 @@
 //! - No borrow is held across an await.
 
 mod append;
+mod arrivals;
 mod checkpointer;
 mod checkpoints;
 mod cleaner;
 mod close;
 pub mod decompress;
 mod epochs;
+mod file_check;
 mod format;
 pub mod gate;
 mod handle;

@@ -5,6 +5,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use crate::io::Io;
+use crate::log::arrivals::Arrivals;
 use crate::log::checkpointer::Checkpointer;
 use crate::log::checkpoints::Checkpoints;
 use crate::log::cleaner::status::CleanerStatus;
@@ -44,9 +45,14 @@ pub struct Retention<'a, I: Io> {
 
 impl<I: Io> Retention<'_, I> {
     /// Gives up what is due and forgets silent producers; returns how many segments went. A log that was poisoned or is stalled does so
-    /// too: it may be the one whose segments fill the disk.
+    /// too: it may be the one whose segments fill the disk. `now_ms` is the earliest time that it may be.
     pub async fn enforce_retention(self, now_ms: i64) -> Result<usize, LogError> {
         let config = self.state.config.get();
+        // Until the cluster has told its time, the latest one is only this host's guess.
+        if now_ms > 0 {
+            let latest_ms = self.state.io.clock().latest_ms.max(now_ms);
+            (self.state.arrivals.borrow_mut()).trim(self.state.progress.log_start(), latest_ms);
+        }
         self.producers
             .borrow_mut()
             .expire(now_ms, config.producer_expiration_ms);
@@ -83,6 +89,18 @@ impl<I: Io> Retention<'_, I> {
         }
         self.free_expired().await?;
         Ok(due)
+    }
+
+    /// When back-dated records arrived, for a follower's [`Self::adopt_arrivals`].
+    pub fn arrivals(&self) -> Vec<u8> {
+        (self.state.arrivals.borrow()).to_message(self.state.progress.log_end())
+    }
+
+    /// As a follower whose log is a prefix of the leader's.
+    pub fn adopt_arrivals(&self, message: &[u8]) -> Result<(), LogError> {
+        let arrivals = Arrivals::from_message(message).map_err(std::io::Error::other)?;
+        self.state.arrivals.replace(arrivals);
+        Ok(())
     }
 
     /// In a tiered log, retention removes no record from this offset on.
@@ -123,7 +141,23 @@ impl<I: Io> Retention<'_, I> {
 
     /// Moves the log start behind the oldest segments. No reader finds them any more.
     fn expire(&self, due: usize) {
-        self.advance_log_start(self.state.segments.expire(due));
+        let state = self.state;
+        let start = state.progress.log_start();
+        let end = state.segments.expire(due);
+        if end > start {
+            let config = state.config.get();
+            tracing::info!(
+                directory = %state.directory.display(),
+                first_offset = start.0,
+                last_offset = end.0 - 1,
+                segments = due,
+                retention_ms = config.retention_ms,
+                retention_bytes = config.retention_bytes,
+                local_only = config.is_tiered,
+                "retention deletes records"
+            );
+        }
+        self.advance_log_start(end);
     }
 
     fn advance_log_start(&self, log_start: Offset) {
@@ -263,7 +297,9 @@ impl<I: Io> Retention<'_, I> {
                 excess = excess.saturating_sub(bytes);
                 let is_deleted = segment.next.get() <= self.state.progress.log_start();
                 segment.next.get() <= self.state.progress.high_watermark()
-                    && (too_large || is_deleted || segment.newest_ms().is_some_and(is_aged))
+                    && (too_large
+                        || is_deleted
+                        || self.state.retained_since_ms(segment).is_some_and(is_aged))
             })
             .count()
     }

@@ -34,6 +34,7 @@ impl<I: Io> Truncation<'_, I> {
                 .map(|segment| segment.summary())
                 .collect(),
             producers,
+            arrivals: self.state.arrivals.borrow().clone(),
         })
     }
 

@@ -41,6 +41,7 @@ pub struct LogShared {
     pub(crate) interim_buffer: Cell<Option<Buffer>>,
     /// `None` until interim checkpoints are allowed.
     pub(crate) uncheckpointed_bytes_max: Cell<Option<u64>>,
+    pub(crate) tracks_arrivals: Cell<bool>,
     pub(crate) synced_segments: RefCell<SyncedSegments>,
     pub(crate) deletions: Turns,
     pub(crate) rolls: RollSchedule,
@@ -97,6 +98,7 @@ impl LogShared {
             verifier_buffer: Cell::new(None),
             interim_buffer: Cell::new(None),
             uncheckpointed_bytes_max: Cell::new(None),
+            tracks_arrivals: Cell::new(false),
             synced_segments: RefCell::default(),
             deletions: Turns::new(DELETIONS_AT_ONCE),
             rolls: RollSchedule::default(),
@@ -116,6 +118,12 @@ impl LogShared {
     /// journal then keep about `uncheckpointed_bytes_max` or less after their recovery points.
     pub fn allow_interim_checkpoints(&self, uncheckpointed_bytes_max: u64) {
         (self.uncheckpointed_bytes_max).set(Some(uncheckpointed_bytes_max));
+    }
+
+    /// Counts retention from the arrival of back-dated records. Call it once no earlier release can
+    /// open the logs, whose checkpoints then have a newer version.
+    pub fn track_arrivals(&self) {
+        self.tracks_arrivals.set(true);
     }
 
     /// Whether all logs of the shard are stalled: the disk is full, or logs that cannot write hold the memory.

@@ -6,11 +6,13 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use crate::io::Io;
+use crate::log::arrivals::Arrivals;
 use crate::log::epochs::Epochs;
 use crate::log::gate::Gate;
 use crate::log::io_watch::IoWatch;
 use crate::log::limits::SHORTAGE_RETRY_MS;
 use crate::log::progress::{LogOffsets, LogOwner, Progress, Supply};
+use crate::log::segments::segment::Segment;
 use crate::log::segments::set::SegmentSet;
 use crate::log::shared::LogShared;
 use crate::log::types::{AppendError, LogConfig, LogError, WaitError, is_shortage};
@@ -43,6 +45,7 @@ pub(crate) struct LogState<I: Io> {
 
     // An append to the journal uses none of the following.
     pub(crate) directory: PathBuf,
+    pub(crate) arrivals: RefCell<Arrivals>,
     pub(crate) io_watch: IoWatch,
     /// Held by the one task that replaces a small file of the partition, or removes files.
     pub(crate) file_lock: Rc<Gate>,
@@ -95,6 +98,12 @@ impl<I: Io> LogState<I> {
             .segments
             .with_live(|live| live.iter().is_sorted_by_key(|it| it.base));
         assert!(is_ordered, "segments must be in offset order");
+    }
+
+    /// When the segment's retention starts: at its newest record, or at a later arrival.
+    pub(crate) fn retained_since_ms(&self, segment: &Segment<I>) -> Option<i64> {
+        let arrivals = self.arrivals.borrow();
+        (segment.newest_ms()).max(arrivals.latest(segment.base..segment.next.get()))
     }
 
     pub(crate) async fn truncation_ended(&self) {

@@ -338,6 +338,7 @@ impl<I: Io> Truncation<'_, I> {
             .start_clock(&state.io, &self.log.config());
         state.segments.reset(found.segments, found.active);
         state.epochs.replace(found.epochs);
+        state.arrivals.borrow_mut().truncate(found.log_end);
         state.progress.cut_to(found.log_start, found.log_end);
         state.assert_invariants();
         parts.writer.reset(found.partial);

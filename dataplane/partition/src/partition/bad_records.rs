@@ -1,6 +1,7 @@
 //! Finds the records for which a topic has refused a batch, so that its producer can send the
 //! others again (KIP-467).
 
+use crate::io::ClockReading;
 use crate::log::record_stream::{RecordInfo, RecordStream};
 use crate::task::pace::Pace;
 use config_tables::topic_config::{TimestampType, TopicConfig};
@@ -44,17 +45,21 @@ pub struct BadRecords {
 
 /// `message.timestamp.before.max.ms` and `message.timestamp.after.max.ms` (KIP-937).
 #[inline]
-pub(super) fn allowed_timestamps(config: &TopicConfig, now_ms: i64) -> RangeInclusive<i64> {
-    let min = now_ms.saturating_sub_unsigned(config.message_timestamp_before_max_ms);
-    min..=now_ms.saturating_add_unsigned(config.message_timestamp_after_max_ms)
+pub(super) fn allowed_timestamps(config: &TopicConfig, clock: ClockReading) -> RangeInclusive<i64> {
+    let min = clock
+        .earliest_ms
+        .saturating_sub_unsigned(config.message_timestamp_before_max_ms);
+    min..=clock
+        .latest_ms
+        .saturating_add_unsigned(config.message_timestamp_after_max_ms)
 }
 
 impl RecordRules {
-    pub(super) fn of(config: &TopicConfig, now_ms: i64) -> Self {
+    pub(super) fn of(config: &TopicConfig, clock: ClockReading) -> Self {
         RecordRules {
             needs_key: config.compaction.is_some(),
             timestamps: (config.message_timestamp_type == TimestampType::CreateTime)
-                .then(|| allowed_timestamps(config, now_ms)),
+                .then(|| allowed_timestamps(config, clock)),
         }
     }
 

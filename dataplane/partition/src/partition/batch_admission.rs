@@ -4,7 +4,7 @@
 //! longer work it returns a [`SlowStep`], which the writer runs before it calls [`admit`] again.
 
 use crate::connection::frame_memory::{FrameMemory, SharedRecords};
-use crate::io::Io;
+use crate::io::{ClockReading, Io};
 use crate::partition::bad_records::{BadRecords, RecordRules};
 use crate::partition::batch_checks::{self, Unsettled, Verdict};
 use crate::partition::partitions::Partitions;
@@ -99,17 +99,17 @@ pub fn admit<'a, I: Io>(
         return Err(ErrorCode::NotEnoughReplicas.into());
     }
     let config = &route.config;
-    let now_ms = partitions.io.wall_clock_ms();
+    let clock = partitions.io.clock();
     let mut batch = Batch::first(records).map_err(|error| error.code())?;
     let checked = batch_checks::check(
         &partitions.inspector,
         config,
-        now_ms,
+        clock,
         records,
         &mut batch,
         &mut prepared.times,
     );
-    let explain = |error| prepared.explain(error, &batch, config, now_ms);
+    let explain = |error| prepared.explain(error, &batch, config, clock);
     let mut verdict = match checked {
         Ok(verdict) => verdict,
         Err(Unsettled::Refused(error)) => return Err(explain(error)?.into()),
@@ -143,7 +143,7 @@ impl Prepared {
         error: ErrorCode,
         batch: &Batch<'_>,
         config: &TopicConfig,
-        now_ms: i64,
+        clock: ClockReading,
     ) -> Result<ErrorCode, NotAdmitted> {
         let is_about_records = matches!(self.times, Some(Ok(_)))
             && matches!(
@@ -155,7 +155,7 @@ impl Prepared {
             Some(found) => Ok(found.error().unwrap_or(error)),
             None => Err(needs(
                 batch,
-                Work::FindBadRecords(RecordRules::of(config, now_ms)),
+                Work::FindBadRecords(RecordRules::of(config, clock)),
             )),
         }
     }

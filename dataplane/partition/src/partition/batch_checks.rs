@@ -1,6 +1,7 @@
 //! What must hold of a producer's batch before it is appended, in Kafka's order: exactly one, from offset 0, not too large, whole,
 //! its records sound, keyed if the topic is compacted, and of this time.
 
+use crate::io::ClockReading;
 use crate::log::limits::BATCH_BYTES_MAX;
 use crate::partition::bad_records::allowed_timestamps;
 use crate::partition::inspection::Inspector;
@@ -40,7 +41,7 @@ impl From<ErrorCode> for Unsettled {
 pub(crate) fn check(
     inspector: &Inspector,
     config: &TopicConfig,
-    now_ms: i64,
+    clock: ClockReading,
     records: &Records<'_>,
     batch: &mut Batch<'_>,
     times: &mut Option<Result<RecordTimes, ErrorCode>>,
@@ -70,7 +71,7 @@ pub(crate) fn check(
         None if config.compaction.is_some() && known.has_null_key() => {
             Some(ErrorCode::InvalidRecord)
         }
-        None => check_times(now_ms, config, batch, &known).err(),
+        None => check_times(clock, config, batch, &known).err(),
         refusal => refusal,
     };
     match refusal {
@@ -118,7 +119,7 @@ fn look(
 /// that has a time. The bit that says who set the times is the leader's: it is refused where the leader does set them; elsewhere
 /// Kafka takes the header's max timestamp for every record's time, and what is stored has no such bit.
 fn check_times(
-    now_ms: i64,
+    clock: ClockReading,
     config: &TopicConfig,
     batch: &Batch<'_>,
     times: &RecordTimes,
@@ -131,7 +132,7 @@ fn check_times(
             false => Ok(()),
         };
     }
-    let allowed = allowed_timestamps(config, now_ms);
+    let allowed = allowed_timestamps(config, clock);
     let claimed = batch.header.max_timestamp;
     let claim_holds = !claims_append_time || claimed != NO_TIMESTAMP && allowed.contains(&claimed);
     if !claim_holds || !times.lie_within(*allowed.start(), *allowed.end()) {
@@ -153,7 +154,8 @@ mod tests {
         let records = Records::from_slice(bytes);
         let mut batch = Batch::first(&records).map_err(|error| error.code())?;
         let inspector = Inspector::default();
-        match check(&inspector, config, NOW_MS, &records, &mut batch, &mut None) {
+        let clock = ClockReading::exact(NOW_MS);
+        match check(&inspector, config, clock, &records, &mut batch, &mut None) {
             Ok(verdict) => Ok(verdict),
             Err(Unsettled::Refused(code)) => Err(code),
             Err(Unsettled::TakesLong) => panic!("nothing here is long"),

@@ -51,7 +51,7 @@ impl<I: Io> Coordinator<I> {
 
     /// Has members kept that have changed, and tells the group.
     pub(super) fn store_consumers(self: &Rc<Self>, name: &str, mut update: ConsumersUpdate) {
-        update.timestamp_ms = self.io.wall_clock_ms();
+        update.timestamp_ms = self.io.clock().latest_ms;
         let older_form = match self.metadata.image().feature_level >= Level::SECTIONS {
             true => None,
             // At these levels the group has left out no topic names.

@@ -25,7 +25,7 @@ impl<I: Io> Coordinator<I> {
             // The generation is not stored, so members rejoin after a restart.
             return self.stored(name, number, waiting, Ok(()));
         }
-        let generation = stored::to_store(generation, self.io.wall_clock_ms());
+        let generation = stored::to_store(generation, self.io.clock().latest_ms);
         let parts = match self.metadata.image().feature_level >= Level::SECTIONS {
             true => {
                 let only = waiting.as_ref().map(|(_, joined)| &*joined.member_id);

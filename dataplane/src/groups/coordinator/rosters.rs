@@ -104,7 +104,7 @@ impl<I: Io> Coordinator<I> {
         match effect {
             Effect::Answer(ticket, answer) => self.answer_roster(ticket, answer),
             Effect::Store(mut update) => {
-                update.timestamp_ms = self.io.wall_clock_ms();
+                update.timestamp_ms = self.io.clock().latest_ms;
                 let action = GroupAction::UpdateRoster(Box::new(update));
                 self.store_members(name, action, NEVER_STORED, move |result| {
                     if is_same(&coordinator, &group) {

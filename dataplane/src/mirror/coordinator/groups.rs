@@ -138,7 +138,7 @@ impl GroupCopier {
                             .filter(|(key, _)| !commits.contains_key(key))
                             .map(|it| it.1),
                     );
-                    let offsets = translate(commits, &topics, source.shard.io.wall_clock_ms());
+                    let offsets = translate(commits, &topics, source.shard.io.clock().latest_ms);
                     let is_active = listed.get(&group).is_some_and(|it| has_members(&it.state));
                     outcome
                         .active
@@ -192,7 +192,7 @@ impl GroupCopier {
             (key, (it.start.max(end.unwrap_or(0)), String::new()))
         });
         let commits = commits.collect();
-        let mut offsets = translate(commits, topics, source.shard.io.wall_clock_ms());
+        let mut offsets = translate(commits, topics, source.shard.io.clock().latest_ms);
         offsets
             .iter_mut()
             .for_each(|it| it.leader_epoch = SHARE_START_EPOCH);

@@ -42,6 +42,10 @@ fn to_follower() -> Vec<ToFollower<'static>> {
             slot,
             before: Offset(71),
         },
+        ToFollower::Arrivals {
+            slot,
+            arrivals: b"arrivals",
+        },
         ToFollower::Cleaning {
             slot,
             progress: CleaningProgress {

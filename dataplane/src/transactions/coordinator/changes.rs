@@ -44,7 +44,7 @@ impl<I: Io> Coordinator<I> {
         let change = TransactionChange {
             id: slot.id.to_string(),
             by: self.next_authority(slot),
-            now_ms: self.io.wall_clock_ms(),
+            now_ms: self.io.clock().latest_ms,
             finished_through: state.newly_finished(),
             action,
         };

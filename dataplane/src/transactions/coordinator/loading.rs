@@ -94,7 +94,7 @@ impl<I: Io> Coordinator<I> {
             active: BTreeMap::new(),
         };
         self.loaded.borrow_mut().insert(claim.shard, loaded);
-        let (now, wall_clock_ms) = (self.io.now(), self.io.wall_clock_ms());
+        let (now, wall_clock_ms) = (self.io.now(), self.io.clock().earliest_ms);
         for record in records {
             self.decisions
                 .set(self.decisions.get().max(record.by.number));

@@ -132,7 +132,7 @@ impl<I: Io> Coordinator<I> {
             return self.unload(slot.claim.shard);
         };
         let pending = state.pending.take();
-        *state = State::loaded(record, self.io.now(), self.io.wall_clock_ms());
+        *state = State::loaded(record, self.io.now(), self.io.clock().earliest_ms);
         state.pending = pending;
         drop(state);
         self.complete(slot, Err(WAS_PACKED));

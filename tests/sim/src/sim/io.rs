@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use dataplane_base::io::{
-    Buffer, Charge, FilePosition, Gather, Instant, Io, OpenMode, Slice, VolumeBytes,
-    WriteDurability, WriteLease, WriteLeases,
+    Buffer, Charge, ClockReading, ClusterClock, FilePosition, Gather, Instant, Io, OpenMode, Slice,
+    VolumeBytes, WriteDurability, WriteLease, WriteLeases,
 };
 use dataplane_log::log::notes::words_of;
 use dataplane_log::log::replay::replay_recording;
@@ -45,6 +45,7 @@ struct SimIoInner {
     buffers: Pool,
     receive_buffers: Pool,
     synced_segments: SyncedSegments,
+    clock: ClusterClock,
 }
 
 #[derive(Clone)]
@@ -73,6 +74,7 @@ impl SimIo {
             buffers,
             receive_buffers: pool(RECEIVE_BUFFER_BYTES, options.receive_buffers, 0),
             synced_segments: SyncedSegments::default(),
+            clock: ClusterClock::default(),
             shared,
         }))
     }
@@ -123,6 +125,19 @@ impl SimIo {
     /// The `Io` of another shard of the same process: the same life, memory of its own.
     pub fn another_shard(&self) -> SimIo {
         SimIo::new(Rc::clone(&self.0.shared), self.0.incarnation)
+    }
+
+    /// The same life and memory, reading the cluster's time from `clock`.
+    pub fn with_clock(&self, clock: ClusterClock) -> SimIo {
+        SimIo(Rc::new(SimIoInner {
+            clock,
+            ..SimIoInner::clone(&self.0)
+        }))
+    }
+
+    pub fn host_clock_ms(&self) -> i64 {
+        let host = self.0.incarnation.host;
+        self.0.shared.world.borrow().wall_clock_ms(host)
     }
 
     /// The same life and memory, for tasks of another thread, which can be stopped alone.
@@ -281,13 +296,12 @@ impl Io for SimIo {
         Instant(self.0.shared.world.borrow().executor.now())
     }
 
-    fn wall_clock_ms(&self) -> i64 {
-        let host = self.0.incarnation.host;
-        self.0.shared.world.borrow().wall_clock_ms(host)
+    fn clock(&self) -> ClockReading {
+        (self.0.clock).read(self.host_clock_ms(), self.now().as_ms())
     }
 
     fn wall_clock_nanos(&self) -> u64 {
-        (self.wall_clock_ms() as u64).wrapping_mul(1_000_000) + self.now().0 % 1_000_000
+        (self.host_clock_ms() as u64).wrapping_mul(1_000_000) + self.now().0 % 1_000_000
     }
 
     fn random_u64(&self) -> u64 {

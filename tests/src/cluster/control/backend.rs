@@ -79,6 +79,10 @@ impl Backend for SimBackend<'_> {
         self.now
     }
 
+    fn host_clock_ms(&self) -> i64 {
+        self.control.borrow().clock_offset_ms + self.now.as_millis() as i64
+    }
+
     fn settings(&self) -> BTreeMap<String, String> {
         let session_ms = HANDLER_CONFIG.session_timeout.as_millis().to_string();
         BTreeMap::from([("broker.session.timeout.ms".to_owned(), session_ms)])
@@ -164,6 +168,10 @@ impl Backend for SimBackend<'_> {
                 silent_ms: Some(0),
             }],
         }
+    }
+
+    async fn init_quorum(&self) -> Result<QuorumProgress, ControlError> {
+        Ok(QuorumProgress::Done)
     }
 
     async fn change_quorum(

@@ -18,7 +18,8 @@ fn with_topic_at(level: Level, configs: &[(&str, &str)]) -> Cluster {
     for id in 1..=3 {
         cluster.return_with(id, 1, disk(id));
     }
-    let configs = configs.iter();
+    // These tests are about a last replica, unless they ask for two.
+    let configs = [("min.insync.replicas", "1")].iter().chain(configs);
     let configs = configs.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
     cluster
         .create(NewTopic {

@@ -122,7 +122,7 @@ impl<'a, I: Io> Cleaner<'a, I> {
             .config()
             .compaction
             .map(|it| it.delete_retention_ms);
-        let now_ms = self.state.io.wall_clock_ms();
+        let now_ms = self.state.io.clock().latest_ms;
         let expired_end = state.expired_end(now_ms, retention_ms.unwrap_or(0));
         // The clock may have gone back since a pass removed some.
         expired_end.max(state.oldest_pass_end())

@@ -70,7 +70,7 @@ pub(super) async fn run<I: Io>(
     map.free().await;
 
     let (cleaned, first_tombstone) = result?;
-    let now_ms = job.state().io.wall_clock_ms();
+    let now_ms = job.state().io.clock().latest_ms;
     job.check()?;
     let stored = log.cleaner().store_cleaner_state(|state| {
         state.planned_end = state.planned_end.max(dirty.end);

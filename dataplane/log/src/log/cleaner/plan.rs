@@ -21,7 +21,7 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) fn of<I: Io>(log: &Log<I>, config: CompactionConfig) -> Plan {
-        let (cleaner, now_ms) = (&log.0.cleaner, log.0.state.io.wall_clock_ms());
+        let (cleaner, now_ms) = (&log.0.cleaner, log.0.state.io.clock().earliest_ms);
         let stored = cleaner.state.borrow();
         // A record of an open transaction must not supersede another.
         let (start, committed) = (

@@ -8,9 +8,10 @@
 //!        | epochs: count u32 x { epoch i32, start i64 }
 //!        | closed segments: count u32 x { base i64, next i64, bytes u64, max timestamp i64, its batch's offset i64 }
 //!        | producers: count u32 x { id i64, epoch i16, last ms i64, records in a row u32, count u8 x { sequences 2 x i32, offsets 2 x i64, time i64 } }
-//!        | transactions (transactions.rs) | crc32c
+//!        | transactions (transactions.rs) | arrivals (arrivals.rs) | crc32c
 //! ```
-//! A log without transaction state is stored as version 3, which ends after the producers, so that earlier programs can open it.
+//! A log without arrivals is stored as version 4, which ends after the transactions. Without transaction state too it is stored as
+//! version 3, which ends after the producers, so that earlier programs can open it.
 //! Version 1 had no high watermark: of a log that no other broker had a copy of, it is the recovery point. Up to version 2 nobody knew of
 //! producers' records beyond their batches here.
 
@@ -18,6 +19,7 @@ use std::collections::VecDeque;
 
 use control_api::ids::LeaderEpoch;
 
+use crate::log::arrivals::Arrivals;
 use crate::log::epochs::{EpochStart, Epochs};
 use crate::log::format::codec::{CodecError, Decoder, Encoder};
 use crate::log::format::index::Index;
@@ -30,7 +32,8 @@ use crate::log::types::Offset;
 pub(crate) const CHECKPOINT_FILE: &str = "checkpoint";
 
 const MAGIC: u32 = u32::from_be_bytes(*b"MRCP");
-const VERSION: u16 = 4;
+const VERSION: u16 = 5;
+const VERSION_WITHOUT_ARRIVALS: u16 = 4;
 const VERSION_WITHOUT_TRANSACTIONS: u16 = 3;
 const EPOCH_BYTES: usize = 12;
 const SEGMENT_BYTES: usize = 40;
@@ -80,6 +83,7 @@ pub(crate) struct Checkpoint {
     pub(crate) epochs: Epochs,
     pub(crate) segments: Vec<SegmentSummary>,
     pub(crate) producers: Producers,
+    pub(crate) arrivals: Arrivals,
 }
 
 impl Checkpoint {
@@ -97,6 +101,7 @@ impl Checkpoint {
             epochs: Epochs::default(),
             segments: Vec::new(),
             producers: Producers::default(),
+            arrivals: Arrivals::default(),
         }
     }
 
@@ -120,9 +125,12 @@ impl Checkpoint {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let bytes = 64 + self.segments.len() * SEGMENT_BYTES + self.producers.len() * 180;
-        let version = match self.producers.transactions.is_empty() {
-            true => VERSION_WITHOUT_TRANSACTIONS,
-            false => VERSION,
+        let version = if !self.arrivals.is_empty() {
+            VERSION
+        } else if !self.producers.transactions.is_empty() {
+            VERSION_WITHOUT_ARRIVALS
+        } else {
+            VERSION_WITHOUT_TRANSACTIONS
         };
         let mut encoder = Encoder::new(MAGIC, version, bytes);
         encoder.u8(u8::from(self.clean));
@@ -156,6 +164,9 @@ impl Checkpoint {
         if version > VERSION_WITHOUT_TRANSACTIONS {
             transactions::encode_state(&mut encoder, &self.producers.transactions);
         }
+        if version > VERSION_WITHOUT_ARRIVALS {
+            self.arrivals.encode(&mut encoder);
+        }
         encoder.finish()
     }
 
@@ -185,6 +196,11 @@ impl Checkpoint {
             epochs: decode_epochs(&mut decoder)?,
             segments: decode_segments(&mut decoder)?,
             producers: decode_producers(&mut decoder, version)?,
+            arrivals: if version > VERSION_WITHOUT_ARRIVALS {
+                Arrivals::decode(&mut decoder)?
+            } else {
+                Arrivals::default()
+            },
         };
         decoder.end()?;
         Ok(checkpoint)
@@ -323,7 +339,17 @@ mod tests {
                 max_timestamp_offset: Offset(7),
             }],
             producers,
+            arrivals: Arrivals::default(),
         }
+    }
+
+    #[test]
+    fn a_checkpoint_with_arrivals_is_still_read() {
+        let mut checkpoint = checkpoint();
+        (checkpoint.arrivals).record(Offset(510)..Offset(600), Offset(500), 123_456);
+        let stored = golden("log-checkpoint.5", || checkpoint.encode());
+        assert_eq!(checkpoint.encode(), stored);
+        assert_eq!(Checkpoint::decode(&stored), Ok(checkpoint));
     }
 
     #[test]

@@ -19,6 +19,7 @@ use crate::task::event::Event;
 use crate::task::select;
 
 const PREPARE_RETRY_MS: u64 = 10_000;
+const FILE_CHECK_MS: u64 = 1_000;
 
 /// The header is written at least this often while it is out of date, and when this part of the journal can be reclaimed.
 const RECLAIM_MS_MAX: u64 = 1_000;
@@ -49,6 +50,8 @@ pub fn start<I: Io>(io: &I, shared: &Rc<LogShared>, config: JournalConfig) {
         });
         let maintenance = Rc::clone(&tasks);
         tasks.io.spawn(async move { maintenance.maintain().await });
+        let check = Rc::clone(&tasks);
+        tasks.io.spawn(async move { check.check_file().await });
         if tasks.files.can_grow() {
             let growth = Rc::clone(&tasks);
             tasks.io.spawn(async move { growth.grow(&config).await });
@@ -206,7 +209,34 @@ impl<I: Io> Tasks<I> {
         let Err(error) = result else {
             return true;
         };
-        if !is_shortage(&error) && self.is_running() {
+        if !is_shortage(&error) {
+            self.fail(&error);
+        }
+        false
+    }
+
+    /// Writes to a removed file succeed, but a restart would not find them.
+    async fn check_file(&self) {
+        let journal = self.journal();
+        let mut checked_writes = 0;
+        while self.is_running() {
+            let generation = journal.written.generation();
+            if journal.writes_ended.get() == checked_writes {
+                journal.written.changed_since(generation).await;
+                continue;
+            }
+            checked_writes = journal.writes_ended.get();
+            if matches!(self.io.links(&self.files.journal).await, Ok(0)) {
+                let text = "the file was removed while the broker ran";
+                return self.fail(&io::Error::new(io::ErrorKind::NotFound, text));
+            }
+            (self.io.sleep_until(self.io.now().after_ms(FILE_CHECK_MS))).await;
+        }
+    }
+
+    fn fail(&self, error: &io::Error) {
+        let journal = self.journal();
+        if self.is_running() {
             let file = journal
                 .config
                 .get()
@@ -218,9 +248,8 @@ impl<I: Io> Tasks<I> {
             );
             journal.set_mode(Mode::Failed);
             let users = journal.users.take();
-            (users.iter().filter_map(Weak::upgrade)).for_each(|user| user.journal_failed(&error));
+            (users.iter().filter_map(Weak::upgrade)).for_each(|user| user.journal_failed(error));
         }
-        false
     }
 
     /// The oldest `count` unwritten entries are durable, or never will be.

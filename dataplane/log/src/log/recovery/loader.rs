@@ -542,7 +542,8 @@ impl<'a, I: Io> Recovery<'a, I> {
                 TimestampType::CreateTime => -1,
                 TimestampType::LogAppendTime => header.max_timestamp,
             },
-            active_ms: self.io.wall_clock_ms(),
+            // The cluster may not have told its time yet, and the host's may be far behind.
+            active_ms: self.io.clock().latest_ms.max(header.max_timestamp),
             is_compacted: self.config.compaction.is_some(),
         };
         self.producers.note(header, noted);
@@ -649,6 +650,9 @@ impl<'a, I: Io> Recovery<'a, I> {
             epochs: self.epochs,
             checkpoint_epoch: self.checkpoint.and_then(|known| known.epochs.latest()),
             producers: self.producers,
+            arrivals: (self.checkpoint)
+                .map(|known| (known.arrivals.clone(), known.recovery.offset))
+                .unwrap_or_default(),
             cleaner: CleanerState::default(),
             partial: self.partial,
             used_checkpoint: self.checkpoint.is_some(),

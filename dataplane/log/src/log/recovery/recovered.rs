@@ -7,6 +7,7 @@ use std::rc::Rc;
 use control_api::ids::LeaderEpoch;
 
 use crate::io::Io;
+use crate::log::arrivals::{Arrivals, is_backdated};
 use crate::log::epochs::Epochs;
 use crate::log::format::checkpoint::RecoveryPoint;
 use crate::log::format::cleaner_state::CleanerState;
@@ -36,6 +37,8 @@ pub(crate) struct Recovered<I: Io> {
     /// The newest epoch in the checkpoint, which may have no records left.
     pub(crate) checkpoint_epoch: Option<LeaderEpoch>,
     pub(crate) producers: Producers,
+    /// Those of the checkpoint, which cover the records below this offset.
+    pub(crate) arrivals: (Arrivals, Offset),
     pub(crate) cleaner: CleanerState,
     /// The bytes of the block that the log ends in.
     pub(crate) partial: Vec<u8>,
@@ -44,6 +47,22 @@ pub(crate) struct Recovered<I: Io> {
     pub(crate) checkpointed: Checkpointed,
     /// Bytes after the newest recovery point.
     pub(crate) bytes_since_checkpoint: u64,
+}
+
+impl<I: Io> Recovered<I> {
+    /// Adds the records that no checkpoint covers: none arrived after its file's last change.
+    pub(crate) async fn estimate_arrivals(&self, io: &I, arrivals: &mut Arrivals) {
+        let from = self.arrivals.1;
+        let segments = self.segments.iter();
+        for segment in segments.filter(|it| it.next.get() > from && it.bytes.get() > 0) {
+            let changed_ms = segment.read_changed_ms(io).await;
+            let changed_ms = changed_ms.unwrap_or_else(|| io.clock().latest_ms);
+            if is_backdated(segment.max_timestamp.get().0, changed_ms) {
+                let offsets = from.max(segment.base)..segment.next.get();
+                arrivals.record(offsets, segment.base, changed_ms);
+            }
+        }
+    }
 }
 
 /// Corrupt bytes that recovery has stepped over.

@@ -54,7 +54,7 @@ impl Expiry {
                 let part = Extent {
                     end: segment.next.get().0,
                     bytes: segment.bytes.get(),
-                    newest_ms: segment.newest_ms().unwrap_or(i64::MAX),
+                    newest_ms: log.0.state.retained_since_ms(segment).unwrap_or(i64::MAX),
                 };
                 if part.bytes == 0 || part.end > log.high_watermark().0 || !self.take(part) {
                     return;

@@ -153,6 +153,7 @@ async fn build<I: Io>(
     let timestamps = index.blocks.iter().map(|it| it.max_timestamp);
     let max_timestamp = timestamps.max().ok_or(ReadError::NotKnownYet)?;
     index.aborts.retain(|it| it.first_offset < next);
+    let arrived_ms = log.0.state.arrivals.borrow().latest(offsets.start..next);
     let footer = index.encode();
     let entry = Entry {
         id,
@@ -161,8 +162,8 @@ async fn build<I: Io>(
             end: next.0,
             bytes: bytes.len() as u64,
             newest_ms: match max_timestamp {
-                0.. => max_timestamp,
-                _ => log.0.state.io.wall_clock_ms(),
+                0.. => max_timestamp.max(arrived_ms.unwrap_or(0)),
+                _ => log.0.state.io.clock().latest_ms,
             },
         },
         index_bytes: footer.len() as u32,

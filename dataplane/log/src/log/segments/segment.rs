@@ -244,15 +244,17 @@ impl<I: Io> Segment<I> {
         if self.bytes.get() == 0 || self.newest_ms().is_some() {
             return;
         }
-        let Ok(file) = io.open(&self.path, OpenMode::ReadCached).await else {
-            return;
-        };
-        let changed_ms = io.changed_ms(&file).await.ok();
+        let changed_ms = self.read_changed_ms(io).await;
         let clock = self.clock.get();
         self.clock.set(SegmentClock {
             changed_ms: clock.changed_ms.or(changed_ms),
             ..clock
         });
+    }
+
+    pub(crate) async fn read_changed_ms(&self, io: &I) -> Option<i64> {
+        let file = io.open(&self.path, OpenMode::ReadCached).await.ok()?;
+        io.changed_ms(&file).await.ok()
     }
 
     pub(crate) fn summary(&self) -> SegmentSummary {

@@ -1,0 +1,40 @@
+//! Samples of the messages and the state of feature level 12.
+
+use super::values::{BROKER, CLOCK, TOPIC};
+use crate::command::MetaCommand;
+use control_api::clock::{ClockStatus, Server};
+use control_api::image::MetadataEvent;
+use control_api::message::{Request, Response};
+
+pub(super) const STATE: &str = "state-MetaState-SafeDefaults.6";
+
+pub(super) fn requests() -> Vec<Request> {
+    vec![
+        Request::AdmitBroker { broker: BROKER },
+        Request::InitQuorum,
+        Request::ReportClock {
+            controller: 2,
+            clock_ms: CLOCK.latest_ms,
+        },
+        Request::DescribeClocks,
+    ]
+}
+
+pub(super) fn responses() -> Vec<Response> {
+    let status = ClockStatus {
+        skews_ms: vec![(Server::Broker(BROKER), -7), (Server::Controller(2), 9)],
+        jump_ms: Some(86_400_000),
+    };
+    vec![Response::Clock(Some(CLOCK)), Response::Clocks(status)]
+}
+
+pub(super) fn event() -> MetadataEvent {
+    MetadataEvent::DefaultMinIsrSet {
+        topic: TOPIC,
+        min_isr: 2,
+    }
+}
+
+pub(super) fn command() -> MetaCommand {
+    MetaCommand::AdmitBroker(BROKER)
+}
