@@ -17,6 +17,7 @@ from release_level_10 import ArchivedCluster
 TYPES = {type(None): "null", bool: "boolean", int: "integer", float: "float", str: "string", list: "array", dict: "object"}
 # These are null until a process has reported or measured them.
 MEASURED = set("copied_bytes disk_percent lag lag_age_ms last_beat_ms seconds_left shards silent_ms snapshot_age_s total_bytes".split())
+MEASURED |= {"lag_bytes", "lag_seconds", "last_error"}
 # Whether these have any content depends on timing.
 TRANSIENT = {"blocked", "notes", "oldest_unfinished", "problems", "proposed", "waiting", "warnings"}
 
@@ -26,8 +27,16 @@ group describe: early-consumer
 group describe: early-share
 group describe: early-imported
 group list
+group export: early-classic
 status
 brokers
+brokers list
+clients: --client-id millrace
+clients --connections: --client-id millrace
+clients --owners
+log-level
+support-bundle: --output {data}/bundle.tar.gz
+restore --dry-run: --from-bucket --data {data}/none --tiered-store {data}/objects
 balancer
 balancer status
 features
@@ -39,6 +48,10 @@ cluster log-dirs
 cluster log-dirs --replicas
 topic list
 topic describe: ledger
+topic describe-storage: tiered
+topic describe-storage: ledger
+topic config: ledger
+topic config --export: ledger
 partition moves
 mirror status
 mirror status: early
@@ -54,12 +67,16 @@ topic consume: table --until-end
 topic trim: json --before 1 --yes
 topic create: created
 topic alter: json --set retention.ms=-1
+topic config --set: segment.bytes=10MiB json
+topic config --import: {data}/configs json --execute
 topic delete: many-aborts
 restore-topic: early-deleted
 group config: early-share
 group config: early-share --set share.auto.offset.reset=latest
 group reset-offsets: early-of-tiered --to-earliest
 group delete: late-of-tiered
+group import: json {data}/offsets --execute
+group delete-offsets: json --topic ledger --execute
 cluster config: --set num.partitions=2
 partition elect: journaled --partition 0
 partition cancel: early-moving --partition 0
@@ -81,6 +98,12 @@ mirror promote: early --topic early-stopped --force --yes
 mirror status: early
 mirror delete: json --yes
 losses: --acknowledge --yes
+features: --raise {newest} --yes
+mirror alter: early --group .*
+mirror resume: early
+mirror promote: early --topic early-copied --yes
+mirror status: early
+mirror rollback: --source {source} --topic early-copied --yes
 """
 
 
@@ -134,6 +157,7 @@ def types_of_local_commands(cluster: ArchivedCluster) -> Iterator[str]:
         cluster.millrace("dev", "stop", *data)
     cluster.millrace("profile", "create", "json", "--bootstrap", cluster.bootstrap, "--controllers", cluster.listen_address("controller"))
     yield from types_of(cluster, "profile list")
+    yield from types_of(cluster, "profile prompt", "--profile", "json")
 
 
 def types(cluster: ArchivedCluster) -> Iterator[str]:
@@ -141,7 +165,10 @@ def types(cluster: ArchivedCluster) -> Iterator[str]:
     producer = open_transaction(cluster)
     (cluster.data / "password").write_text("password")
     (cluster.data / "password").chmod(0o600)
-    values = {"data": cluster.data, "source": cluster.expected["source_address"]}
+    (cluster.data / "offsets").write_text("ledger 0 1\n")
+    (cluster.data / "configs").write_text("retention.ms=-1\nsegment.ms=86400000\n")
+    newest = cluster.show("features")[0]["supports"].split()[-1]
+    values = {"data": cluster.data, "source": cluster.expected["source_address"], "newest": newest}
     for line in COMMANDS.strip().splitlines():
         command, _, arguments = line.partition(":")
         yield from types_of(cluster, command, *(it.format(**values) for it in arguments.split()))
