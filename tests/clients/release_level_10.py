@@ -18,7 +18,6 @@ from launcher import wait_until
 from release_cluster import SECONDS_MAX, ReleaseCluster, unpack
 from secure_client import Client
 
-ARCHIVE = "d2308648-level-10"
 # The throwaway secret with which the archive was written.
 SECRET = "only-for-this-case-" * 3
 
@@ -26,10 +25,12 @@ SECRET = "only-for-this-case-" * 3
 class ArchivedCluster(ReleaseCluster):
     """One controller, three brokers and an object store. `expected` has what was acknowledged."""
 
+    archive = "d2308648-level-10"
+
     def __init__(self, programs: Path, data: Path) -> None:
-        # The ports leave room for a fourth broker.
-        super().__init__(programs, data, free_port(1, 4), controllers=1, brokers=3)
-        self.expected = unpack(ARCHIVE, data)
+        # The ports leave room for a fourth broker, or for a second listener on each.
+        super().__init__(programs, data, free_port(1, 6), controllers=1, brokers=3)
+        self.expected = unpack(self.archive, data)
         self.secret_file = data / "secret"
         self.secret_file.touch(0o600)
         self.secret_file.write_text(SECRET)
@@ -93,13 +94,17 @@ class MirrorSource(ReleaseCluster):
             return True
         return False
 
+    def start_when_free(self) -> None:
+        """Does not wait until the processes are ready."""
+        wait_until(self.is_address_free, f"another run to release {self.bootstrap}", seconds=3 * SECONDS_MAX)
+        self.start("controller", 1)
+        self.start("broker", 1)
+
 
 @contextlib.contextmanager
 def running_archive(programs: Path, data: Path) -> Iterator[ArchivedCluster]:
     with ArchivedCluster(programs, data) as cluster, MirrorSource(cluster) as source:
-        wait_until(source.is_address_free, f"another run to release {source.bootstrap}", seconds=3 * SECONDS_MAX)
-        source.start("controller", 1)
-        source.start("broker", 1)
+        source.start_when_free()
         cluster.start_all()
         source.wait_ready()
         cluster.wait_in_sync()
