@@ -105,6 +105,18 @@ fn nothing_acknowledged_or_seen_is_lost_whichever_replica_leads() {
     sweep(12, 3);
 }
 
+#[test]
+fn one_wrong_clock_deletes_nothing() {
+    let kinds = Kinds::of(&[Kind::WrongClock, Kind::Retention]);
+    for_each_seed(3, |seed| drop(run(seed, LENGTH, 3, kinds)));
+}
+
+#[test]
+fn a_broker_notices_that_a_directory_is_gone() {
+    let kinds = Kinds::of(&[Kind::VanishingDirectory]);
+    for_each_seed(3, |seed| drop(run(seed, LENGTH, 3, kinds)));
+}
+
 /// The backup is behind while a compacted partition moves to a broker that never had the tombstone.
 #[test]
 fn a_deleted_key_stays_deleted_in_the_backup_of_a_moved_partition() {

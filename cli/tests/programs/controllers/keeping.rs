@@ -4,7 +4,7 @@ use crate::controllers::support::{self, PATIENCE, eventually, offset};
 use control_api::client::ControlClient;
 use control_api::groups::{GroupSummaries, GroupSummary};
 use control_api::handshake::{Party, Role};
-use control_api::level::Level;
+use control_api::level::{ClusterLevel, Level};
 use control_api::message::{ControlError, OffsetCommit, Request, Response};
 use control_api::secret::Secret;
 use controlplane::config::{NodeConfig, Times};
@@ -52,6 +52,10 @@ impl Alone {
             Role::Operator,
         );
         init_quorum(&client, PATIENCE).await.unwrap();
+        // Nothing expires until the broker's heartbeat has told its clock.
+        let level = ClusterLevel::default();
+        level.raise(Level::NEWEST);
+        let client = client.at(level);
         // What is committed for a topic that does not exist would not stay.
         let broker = support::Broker::register(&client, 1, 1).await.unwrap();
         broker.beat(&client).await.unwrap();
