@@ -4,6 +4,7 @@ mod admin;
 mod args;
 mod bucket_restore;
 mod credentials;
+mod deletions;
 pub(crate) mod embedded;
 mod mirror;
 mod mirror_check;

@@ -39,7 +39,7 @@ pub use brokers::{admit_broker, remove_broker};
 pub use configs::{configs, set_configs};
 pub use cordon::set_cordoned;
 pub use dump::dump;
-pub use groups::{Target, delete_groups, describe_group, lag_of, reset_group};
+pub use groups::{Target, ask_brokers, delete_groups, describe_group, lag_of, reset_group};
 pub use kafka_client::groups::assignment;
 pub use moves::{Move, move_replicas};
 pub use quorum::{change_quorum, init_quorum, quorum};

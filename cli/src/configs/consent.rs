@@ -53,20 +53,20 @@ impl Doubts {
     }
 }
 
+/// What the changes would delete, to complete the sentence "This ...".
+pub(crate) async fn find_loss(
+    client: &mut Client,
+    resource: Resource<'_>,
+    changes: &[Change<'_>],
+) -> Result<Option<String>> {
+    let tightened = find_tightened(client, resource, changes).await?;
+    describe_loss(client, &tightened).await
+}
+
 impl Consent<'_> {
-    /// Asks if the changes would delete records, or if there are doubts.
-    pub(super) async fn obtain(
-        self,
-        client: &mut Client,
-        resource: Resource<'_>,
-        changes: &[Change<'_>],
-        doubts: Doubts,
-    ) -> Result<()> {
-        let counting = async {
-            let tightened = find_tightened(client, resource, changes).await?;
-            describe_loss(client, &tightened).await
-        };
-        let loss = counting.await.unwrap_or_else(|error| {
+    /// Asks if there is a loss, if it is unknown, or if there are doubts.
+    pub(crate) fn ask_about(self, doubts: Doubts, loss: Result<Option<String>>) -> Result<()> {
+        let loss = loss.unwrap_or_else(|error| {
             Some(format!(
                 "may delete records, which cannot be counted ({error:#})"
             ))

@@ -5,7 +5,8 @@ mod retention;
 mod transfer;
 mod units;
 
-pub(crate) use self::consent::{Consent, Doubts};
+pub(crate) use self::consent::{Consent, Doubts, find_loss};
+pub(crate) use self::retention::decides_retention;
 pub(crate) use self::units::{Setting, parse_config};
 use crate::confirm::Confirmation;
 use crate::output::{self, Format};
@@ -163,9 +164,9 @@ pub(crate) async fn alter(
     consent: Consent<'_>,
     doubts: Doubts,
 ) -> Result<()> {
-    if changes.iter().any(|it| retention::decides_retention(it.0)) {
+    if changes.iter().any(|it| decides_retention(it.0)) {
         send(client, resource, changes, false).await?;
-        consent.obtain(client, resource, changes, doubts).await?;
+        consent.ask_about(doubts, find_loss(client, resource, changes).await)?;
     }
     send(client, resource, changes, true).await?;
     warn_about(resource, changes);

@@ -5,7 +5,7 @@ use super::args::{
     ConfigsCommand, GroupsArgs, GroupsCommand, LossesArgs, MoveArgs, QuorumCommand, ReassignArgs,
     RestoreArgs, TopicNames, TopicsArgs, TopicsCommand, UserCommand,
 };
-use super::{bucket_restore, serve};
+use super::{bucket_restore, deletions, serve};
 use crate::output::{self, StdoutClosed};
 use crate::password;
 use crate::target::{self, Access, Identity, Sources};
@@ -294,9 +294,15 @@ async fn groups(command: GroupsCommand) -> anyhow::Result<ExitCode> {
             let client = client(ask)?;
             operator::reset_group(&client, &name, &topics, target, execute, form).await?
         }
-        GroupsCommand::Delete { names, ask } => {
+        GroupsCommand::Delete {
+            names,
+            ask,
+            confirmation,
+        } => {
             let json = ask.json;
-            operator::delete_groups(&client(ask)?, &names).await?;
+            let client = client(ask)?;
+            deletions::confirm_groups(&client, &names, confirmation).await?;
+            operator::delete_groups(&client, &names).await?;
             return Ok(report_json(json, &json!({ "deleted": names })));
         }
     };
@@ -309,9 +315,15 @@ async fn configs(command: Option<ConfigsCommand>, ask: AskArgs) -> anyhow::Resul
             let form = form(ask.json);
             Ok(show(operator::configs(&client(ask)?, form).await?))
         }
-        Some(ConfigsCommand::Set { settings, ask }) => {
+        Some(ConfigsCommand::Set {
+            settings,
+            confirmation,
+            ask,
+        }) => {
             let json = ask.json;
-            operator::set_configs(&client(ask)?, &settings).await?;
+            let client = client(ask)?;
+            let settings = deletions::confirm_configs(&client, &settings, confirmation).await?;
+            operator::set_configs(&client, &settings).await?;
             let set = settings.iter().filter(|(_, value)| !value.is_empty());
             for warning in set.filter_map(|(name, value)| broker_warning(name, value)) {
                 eprintln!("warning: {warning}");

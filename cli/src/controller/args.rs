@@ -2,6 +2,7 @@
 
 use super::credentials::CredentialArgs;
 use super::serve::ServeArgs;
+use crate::confirm::Confirmation;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use config_tables::balancer::Mode;
@@ -322,6 +323,8 @@ pub(super) enum GroupsCommand {
         names: Vec<String>,
         #[command(flatten)]
         ask: AskArgs,
+        #[command(flatten)]
+        confirmation: Confirmation,
     },
 }
 
@@ -347,6 +350,8 @@ pub(super) enum ConfigsCommand {
         /// A Kafka broker config and its new value. NAME= restores the default
         #[arg(value_name = "NAME=VALUE", required = true, value_parser = parse_setting)]
         settings: Vec<(String, String)>,
+        #[command(flatten)]
+        confirmation: Confirmation,
         #[command(flatten)]
         ask: AskArgs,
     },

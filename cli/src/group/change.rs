@@ -49,11 +49,7 @@ pub(super) async fn delete(
     format: Format,
 ) -> Result<()> {
     let groups = &options.groups;
-    let offsets = match count_offsets(client, groups).await {
-        Ok(count) => counted(count, "offset"),
-        Err(error) => format!("an unknown number of offsets ({error:#})"),
-    };
-    let effect = format!("deletes {} with {offsets}", name_all("group", groups));
+    let effect = describe_deletion(client, groups).await;
     options.confirmation.ask_on_terminal(cluster, &effect)?;
     let mut table = Table::new(&["group", "status"]);
     let mut failures = Vec::new();
@@ -64,6 +60,15 @@ pub(super) async fn delete(
         }
     }
     format.outcomes(&table, &failures)
+}
+
+/// Completes the sentence "This ...".
+pub(crate) async fn describe_deletion(client: &mut Client, groups: &[String]) -> String {
+    let offsets = match count_offsets(client, groups).await {
+        Ok(count) => counted(count, "offset"),
+        Err(error) => format!("an unknown number of offsets ({error:#})"),
+    };
+    format!("deletes {} with {offsets}", name_all("group", groups))
 }
 
 async fn count_offsets(client: &mut Client, groups: &[String]) -> Result<u64> {

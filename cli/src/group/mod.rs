@@ -5,6 +5,7 @@ mod inspect;
 mod offsets;
 mod offsets_file;
 
+pub(crate) use self::change::describe_deletion;
 use crate::client_options::ClientOptions;
 use crate::configs::{self, ConfigOptions};
 use crate::target::{Access, Sources};

@@ -235,6 +235,14 @@ pub async fn delete_groups(client: &ControlClient, names: &[String]) -> anyhow::
     .await
 }
 
+/// Runs a Kafka client against the brokers of the controllers' cluster.
+pub async fn ask_brokers<T: Send + 'static>(
+    client: &ControlClient,
+    work: impl AsyncFnOnce(&mut Client) -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    with_brokers(&metadata(client).await?, work).await
+}
+
 struct Live {
     state: String,
     protocol: String,
