@@ -255,6 +255,16 @@ fn an_image_with_mirrors_is_still_read() {
 }
 
 #[test]
+fn a_rollback_is_still_read() {
+    let bytes = codec::encode_at(Level::SAFE_DEFAULTS, &mirror::rollback_command());
+    assert_eq!(golden(mirror::ROLLBACK_COMMAND, || bytes.clone()), bytes);
+    assert_eq!(codec::decode(&bytes), Ok(mirror::rollback_command()));
+    let bytes = codec::encode_at(Level::SAFE_DEFAULTS, &mirror::rollback_event());
+    assert_eq!(golden(mirror::ROLLBACK_EVENT, || bytes.clone()), bytes);
+    assert_eq!(codec::decode(&bytes), Ok(mirror::rollback_event()));
+}
+
+#[test]
 fn rosters_and_the_state_of_share_groups_are_still_read() {
     fn check_file<T: Format + PartialEq + Debug>(file: &str, sample: T) {
         let bytes = codec::encode_at(Level::SHARE_GROUPS, &sample);

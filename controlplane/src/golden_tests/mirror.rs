@@ -13,6 +13,8 @@ use control_api::mirror::{
 };
 
 pub(super) const IMAGE: &str = "image-MetadataImage-Mirrors.3";
+pub(super) const ROLLBACK_COMMAND: &str = "meta-command-RollBack.1";
+pub(super) const ROLLBACK_EVENT: &str = "event-RolledBack.1";
 const DRAIN: Drain = Drain {
     index: 500,
     ignores_groups: true,
@@ -170,6 +172,26 @@ pub(super) fn commands() -> Vec<MetaCommand> {
 
 pub(super) fn offsets_command() -> OffsetsCommand {
     OffsetsCommand::ImportOffsets(imports())
+}
+
+pub(super) fn rollback_command() -> MetaCommand {
+    MetaCommand::ChangeMirror {
+        name: String::new(),
+        change: MirrorChange::SetRolledBack {
+            topic: TOPIC,
+            is_rolled_back: true,
+        },
+    }
+}
+
+pub(super) fn rollback_event() -> MetadataEvent {
+    MetadataEvent::MirroredTopicChanged {
+        topic: TOPIC,
+        record: Some(MirroredTopic {
+            state: MirrorState::RolledBack { end_sum: Some(900) },
+            ..topic()
+        }),
+    }
 }
 
 pub(super) fn events() -> Vec<MetadataEvent> {
