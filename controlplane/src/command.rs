@@ -7,6 +7,7 @@ mod pruning;
 
 pub(crate) use self::pruning::IdRank;
 pub use self::pruning::{ExtraOffsetsCommand, IdPruning};
+use control_api::backup::BackupChange;
 use control_api::balancing::AutomaticMove;
 use control_api::codec::{self, Format};
 use control_api::formats;
@@ -143,6 +144,7 @@ pub enum MetaCommand {
     },
     RenewStoreClaim(ClaimRenewal),
     RestoreTopic(TopicRestore),
+    ChangeBackup(BackupChange),
     ChangeMirror {
         name: String,
         change: MirrorChange,
@@ -185,6 +187,7 @@ formats! {
         155 ChangeTiers { broker: RegisteredBroker, changes: Vec<TierChange> },
         156 RenewStoreClaim(ClaimRenewal),
         157 RestoreTopic(TopicRestore),
+        232 ChangeBackup(BackupChange),
         158 ChangeMirror { name: String, change: MirrorChange },
         159 AddMirroredTopics { name: String, topics: Vec<NewMirroredTopic> },
     }
@@ -228,6 +231,7 @@ impl Command for MetaCommand {
             MetaCommand::ChangeTiers { .. }
             | MetaCommand::RenewStoreClaim(_)
             | MetaCommand::RestoreTopic(_) => Level::TIERING,
+            MetaCommand::ChangeBackup(_) => Level::SAFE_DEFAULTS,
             MetaCommand::ChangeMirror { .. } | MetaCommand::AddMirroredTopics { .. } => {
                 Level::MIRRORS
             }

@@ -26,6 +26,7 @@ use values::{
     offsets_commands, offsets_image, requests, responses, updates,
 };
 
+mod backup;
 mod balancing;
 mod mirror;
 mod packed_ids;
@@ -108,6 +109,7 @@ fn every_version_of_everything_is_still_read() {
             recovery::requests(),
             balancing::requests(),
             tiering::requests(),
+            backup::requests(),
             share::requests(),
             mirror::requests(),
         ]
@@ -136,6 +138,7 @@ fn every_version_of_everything_is_still_read() {
     let all_events = all_events
         .chain(security::events())
         .chain(tiering::events())
+        .chain([backup::event()])
         .chain(mirror::events());
     check("event", all_events.collect(), &mut known);
     // They have events and images in them, whose own forms have changed since.
@@ -155,6 +158,7 @@ fn every_version_of_everything_is_still_read() {
             vec![storage_health::acknowledge(90), recovery::command()],
             balancing::commands(),
             tiering::commands(),
+            vec![backup::command()],
             mirror::commands(),
         ]
         .concat(),

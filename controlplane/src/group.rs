@@ -354,11 +354,14 @@ pub(crate) fn silence(metrics: &RaftMetrics<TypeConfig>, member: u64) -> Option<
 /// On the leader: how many entries each node that votes is behind.
 pub(crate) fn follower_lag(metrics: &RaftMetrics<TypeConfig>) -> Vec<(u64, u64)> {
     let last = metrics.last_log_index.map_or(0, |index| index + 1);
+    // A follower that has not responded may lack the snapshot, which counts as one entry, and the
+    // whole log. The indexes before the log say nothing, because a restore skips many.
+    let first = metrics.purged.as_ref().map_or(0, |purged| purged.index);
     let followers = metrics.replication.iter().flatten();
     let voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
     let others = followers.filter(|(id, _)| **id != metrics.id && voters.contains(id));
     let lag = others.map(|(id, matched)| {
-        let stored = matched.as_ref().map_or(0, |matched| matched.index + 1);
+        let stored = matched.as_ref().map_or(first, |matched| matched.index + 1);
         (node_of(*id), last.saturating_sub(stored))
     });
     lag.collect()

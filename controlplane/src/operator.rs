@@ -1,6 +1,7 @@
 //! What an operator asks a running control plane, printed as tables or as JSON.
 
 mod answers;
+mod backup;
 mod balancer;
 mod brokers;
 mod configs;
@@ -33,6 +34,7 @@ mod verdict;
 mod waiting;
 
 pub use answers::{Answer, Form};
+pub use backup::{PlannedDeletion, TopicRestoreRequest};
 pub use balancer::{balancer_status, set_balancer_mode, set_maintenance, set_manual_topics};
 pub use brokers::remove_broker;
 pub use configs::{configs, set_configs};

@@ -10,6 +10,8 @@ mod connection_limits;
 mod share_locks;
 mod tiering;
 
+pub(crate) use self::tiering::backup_change;
+
 use self::config_size::ConfigBudget;
 use crate::meta::{check_topic_name, config_items as items, find_configs};
 use crate::rules::Rules;
@@ -63,7 +65,10 @@ pub fn config_changes(
         }
         connection_limits::check_change(image, &current, &change)?;
         tiering::check_change(image, &current, &change, &list_defaults)?;
+        let restore = tiering::kept_restore(image.feature_level, &current, &change)?;
         compaction::check_changed_lags(current, &change)?;
+        let mut change = change;
+        change.operations.extend(restore);
         Ok(change)
     }));
     (changes, list_defaults, refused)

@@ -4,6 +4,7 @@
 //! broker's stored metadata shows as uploaded. Without a store and tiered partitions, the task sleeps.
 
 pub(crate) mod backup;
+mod cleanup;
 mod conditional_writes;
 mod garbage;
 mod job;
@@ -20,7 +21,7 @@ use std::rc::Rc;
 use config_tables::topic_config::{
     REMOTE_COPY_BYTES_PER_SECOND, REMOTE_FETCH_BYTES_PER_SECOND, broker_value,
 };
-use control_api::calls::ReportFailure;
+use control_api::calls::{ReportFailure, ResolveFailure};
 use control_api::failures::FailureKind;
 use control_api::ids::{BrokerEpoch, LeaderEpoch};
 use control_api::level::Level;
@@ -172,6 +173,17 @@ async fn report_failure<I: Io>(shard: &Shard<I>) {
         let kind = FailureKind::ObjectStore;
         let report = ReportFailure { broker, kind, text };
         let _ = shard.peers.call_controller(report).await;
+    }
+    if shard.partitions.remote.store.take_repair()
+        && shard.image().feature_level >= Level::SAFE_DEFAULTS
+    {
+        let repair = ResolveFailure {
+            broker: shard.broker,
+            kind: FailureKind::ObjectStore,
+            text: String::new(),
+        };
+        // Otherwise the report expires.
+        let _ = shard.peers.call_controller(repair).await;
     }
 }
 

@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import json
 import os
 import shutil
 import signal
@@ -19,7 +20,7 @@ import hosts
 import seaweedfs
 from launcher import forget_memory, wait_until
 from libraries import alter_topic
-from millrace_command import output
+from millrace_command import output, run
 from s3_proxy import S3Proxy, error, no_faults
 from share_group import ShareGroup, read_topic
 from test_tiered_restore import TIERED, Site, consumer
@@ -62,17 +63,27 @@ class BackupSite(Site):
         self.start("controller")
         self.stop()
 
-    def restore_all(self):
+    def restore_all(self, loses_records=False):
         """Follows the manual after the loss of every disk, and returns the report."""
         self.replace_disks()
         restores = [self.restore(number, "--no-wait") for number in self.numbers]
         assert all(done.returncode == 0 and done.stdout == restores[0].stdout for done in restores), restores
         self.start()
+        assert (b"data loss" in restores[0].stdout) == loses_records, restores[0]
+        if loses_records:
+            self.acknowledge_restore_losses()
         self.wait_until_healthy()
         return restores[0].stdout.decode()
 
     def wait_until_healthy(self):
         wait_until(lambda: self.execute("controller", "status").returncode == 0, "a healthy cluster", 120, 0.25)
+
+    def operate(self, *arguments):
+        return run(*arguments, "--controllers", self.listen_address("controller", 1), "--secret-file", self.secret_file)
+
+    def dry_run(self):
+        done = self.restore(1, "--dry-run", "--json")
+        return done.returncode, json.loads(done.stdout)
 
     def status(self):
         return self.execute("controller", "status").stdout
@@ -244,9 +255,10 @@ def test_a_partly_copied_store_gives_its_last_complete_state(objects, tmp_path):
 
         shutil.copytree(objects, copy, ignore=lambda _, names: [it for it in names if it.endswith(".records") and it not in early])
         cluster.store = {"tiered_store": copy}
-        partial = cluster.restore(1, "--dry-run").stdout
-        assert b"events-1: log start 0, log end 10" in partial and b"a newer snapshot" in partial, partial
-        cluster.restore_all()
+        partial = cluster.restore(1, "--dry-run")
+        assert b"events-1: log start 0, log end 10" in partial.stdout and b"a newer snapshot" in partial.stdout, partial
+        assert partial.returncode == 1
+        cluster.restore_all(loses_records=True)
         assert keys(cluster, "events", 2) == [list(range(10))] * 2
         assert cluster.produce("events", [10]) == [10]
         cluster.wait_for_backup()
@@ -260,6 +272,88 @@ def test_a_partly_copied_store_gives_its_last_complete_state(objects, tmp_path):
         cluster.store = {"tiered_store": objects}
         broken = cluster.restore(1, "--dry-run")
         assert broken.returncode == 1 and b"objects are missing or corrupt" in broken.stdout, broken
+
+
+def test_only_a_backup_that_restores_its_records_passes_the_dry_run(objects, tmp_path):
+    with BackupSite(tmp_path / "cluster", 9092, 1, {"tiered_store": objects}) as cluster:
+        cluster.start()
+        cluster.create_topic("tiered", 1)
+        cluster.create_topic("events", 1, [])
+        cluster.produce("tiered", range(70))
+        cluster.produce("events", range(10))
+        cluster.wait_for_snapshot(40 * len(PADDING))
+        status, report = cluster.dry_run()
+        assert (status, report["recovery_point"]) == (1, None), report
+        cluster.configure("backup.interval.ms=1000")
+        cluster.wait_for_backup()
+        assert cluster.dry_run()[0] == 0
+        cluster.kill_all()
+
+        segment = min(objects.glob("*/0*/*.data"))
+        intact = segment.read_bytes()
+        segment.write_bytes(intact[:100] + bytes([intact[100] ^ 1]) + intact[101:])
+        status, report = cluster.dry_run()
+        assert (status, report["missing_objects"]) == (1, 1), report
+        segment.write_bytes(intact)
+        for path in objects.glob("*/backup/*.records"):
+            os.truncate(path, 0)
+        assert cluster.dry_run()[0] == 1
+        assert "records of events-0" in cluster.restore_all(loses_records=True)
+
+
+def test_a_paused_backup_restores_its_last_cut_and_a_lost_partition(objects, tmp_path):
+    with BackupSite(tmp_path / "cluster", 9092, 1, {"tiered_store": objects}) as cluster:
+
+        def commit(offset):
+            with consumer(cluster, "readers") as group:
+                group.commit(offsets=[TopicPartition("events", 0, offset)], asynchronous=False)
+
+        cluster.start_with_backup()
+        cluster.create_topic("events", 1, [])
+        cluster.produce("events", range(10))
+        commit(3)
+        cluster.wait_for_backup()
+        assert "--from-backup" in cluster.execute("controller", "restore-topic", "events", "--as", "rescued").stderr
+        cluster.kill("broker", 1)
+        forget_memory(cluster.data / "broker-1")
+        shutil.rmtree(cluster.data / "broker-1")
+        cluster.start("broker")
+        assert cluster.produce("events", range(20, 25)) == list(range(5))
+        cluster.wait_for_backup()
+        wait_until(lambda: "lost copies" in cluster.status(), "the lost copy", every=0.25)
+
+        output("cluster", "config", "--unset", "backup.interval.ms", "-b", cluster.bootstrap)
+        cluster.wait_for_snapshot(0)
+        commit(5)
+        # By then the snapshot of the last cut is among the old ones.
+        for _ in range(2):
+            cluster.wait_for_snapshot(0)
+        assert "backup paused" in cluster.status() and cluster.dry_run()[0] == 1
+        cluster.restore_all(loses_records=True)
+        assert keys(cluster, "events") == [list(range(20, 25))]
+        with consumer(cluster, "readers") as group:
+            assert group.committed([TopicPartition("events", 0)], 60)[0].offset == 3
+        assert "before they lost records" in cluster.administer("restore-topic", "events", "--as", "rescued")
+        assert keys(cluster, "rescued") == [list(range(10))]
+
+
+def test_uploads_to_a_copy_of_the_store_do_not_count(objects, tmp_path):
+    with BackupSite(tmp_path / "cluster", 9092, 2, {"tiered_store": objects}, tiered_delete_delay="10m") as cluster:
+        cluster.start_with_backup()
+        output("topic", "create", "events", "--partitions", 2, "--replicas", 1, "-b", cluster.bootstrap)
+        cluster.wait_for_backup()
+        # The rounds wait for this broker, so the copy has the newest claim.
+        cluster.kill("broker", 2)
+        wait_until(lambda: "offline" in cluster.status(), "the offline partition", every=0.25)
+        os.kill(cluster.processes["broker", 1].pid, signal.SIGSTOP)
+        cluster.store = {"tiered_store": shutil.copytree(objects, tmp_path / "copy")}
+        cluster.spawn("broker", 2)
+        cluster.wait_ready("broker", 2)
+        os.kill(cluster.processes["broker", 1].pid, signal.SIGCONT)
+        cluster.produce("events", range(5), 2)
+        written = time.time()
+        wait_until(lambda: "broker 2" in cluster.status().partition("a round failed")[2], "the failed round", every=0.25)
+        assert cluster.recovery_point() < written
 
 
 def test_a_restore_by_root_leaves_a_directory_store_to_its_owner(s3, tmp_path):
@@ -332,7 +426,10 @@ def test_the_size_of_the_store_follows_retention_and_compaction(objects, tmp_pat
         assert 50 <= len(events) < 200 and events == list(range(600 - len(events), 600))
         assert keys(cluster, "table") == [[0, 1]]
 
+        assert b"pause it first" in cluster.operate("delete-backup", "--yes").stderr
         cluster.configure("backup.interval.ms=0")
+        assert b"deletes the backup of 2 partitions" in cluster.operate("delete-backup").stderr
+        assert cluster.operate("delete-backup", "--yes").returncode == 0
         wait_until(lambda: stored_bytes(objects) == 0, "the deletion of the backup", 120, 0.5)
         assert keys(cluster, "events") == [events]
 

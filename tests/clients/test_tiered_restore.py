@@ -99,6 +99,11 @@ class Site(Launcher):
         now, metric = time.time(), "millrace_tiered_snapshot_timestamp_seconds"
         wait_until(lambda: any(self.metric(metric, number) > now + 1 for number in self.numbers), "a snapshot", every=0.25)
 
+    def acknowledge_restore_losses(self):
+        status = self.execute("controller", "status")
+        assert status.returncode == 1 and "data loss" in status.stdout, status
+        assert "incomplete-backup" in self.administer("losses", "--acknowledge")
+
     def wait_until_fenced(self, reason):
         wait_until(lambda: self.total("millrace_tiered_errors_total", cause="not_owner"), "the refusal", every=0.25)
         wait_until(lambda: reason in self.execute("controller", "status").stdout, "the reason in the status", every=0.25)
@@ -166,6 +171,7 @@ def test_a_cluster_whose_disks_are_erased_is_restored_from_its_bucket(site):
     ends = [int(end) for end in re.findall(r"events-\d: log start 0, log end (\d+)", report)]
     assert len(ends) == 3 and sum(ends) >= 400
     cluster.start()
+    cluster.acknowledge_restore_losses()
 
     assert keys(cluster, "events", 3) == [list(range(end)) for end in ends]
     assert keys(cluster, "payments", **{"isolation.level": "read_committed"}) == [committed]

@@ -2,8 +2,9 @@
 
 use super::args::{
     AskArgs, BalancerArgs, BalancerCommand, BrokersArgs, BrokersCommand, Command, ConfigsArgs,
-    ConfigsCommand, GroupsArgs, GroupsCommand, LossesArgs, MoveArgs, QuorumCommand, ReassignArgs,
-    RestoreArgs, TopicNames, TopicsArgs, TopicsCommand, UserCommand,
+    ConfigsCommand, DeleteBackupArgs, GroupsArgs, GroupsCommand, LossesArgs, MoveArgs,
+    QuorumCommand, ReassignArgs, RestoreArgs, RestoreTopicArgs, TopicNames, TopicsArgs,
+    TopicsCommand, UserCommand,
 };
 use super::{bucket_restore, serve};
 use crate::output::{self, StdoutClosed};
@@ -17,7 +18,9 @@ use control_api::ids::BrokerId;
 use control_api::level::Level;
 use control_api::message::QuorumChange;
 use control_api::security::scram::ScramMechanism;
-use controlplane::operator::{self, Answer, Form, Move, Question};
+use controlplane::operator::{
+    self, Answer, Form, Move, PlannedDeletion, Question, TopicRestoreRequest,
+};
 use kafka_client::settings::Settings;
 use process_support::parse::Addresses;
 use process_support::printable::printable_lines;
@@ -56,11 +59,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Balancer(args) => return balancer(args).await,
         Command::Reassign(args) => return reassign(args).await,
-        Command::RestoreTopic(args) => {
-            let (form, client) = (form(args.ask.json), client(args.ask)?);
-            let new_name = args.new_name.as_ref().unwrap_or(&args.name);
-            return (operator::restore_topic(&client, &args.name, new_name, form).await).map(show);
-        }
+        Command::RestoreTopic(args) => return restore_topic(args).await,
         Command::Restore(args) if args.bucket.from_bucket => {
             return bucket_restore::run(&args, None).await.map(show);
         }
@@ -159,6 +158,32 @@ pub(super) async fn status(args: AskArgs, shows_raft: bool) -> anyhow::Result<Ex
     let form = form(args.json);
     let status = operator::ClusterStatus::read(&client(args)?, &controllers).await?;
     Ok(show(status.answer(form, shows_raft)))
+}
+
+async fn restore_topic(args: RestoreTopicArgs) -> anyhow::Result<ExitCode> {
+    let request = TopicRestoreRequest {
+        name: &args.name,
+        new_name: args.new_name.as_ref().unwrap_or(&args.name),
+        from_backup: args.from_backup,
+        partitions: args.partitions,
+        wait: Duration::from_secs(args.wait_seconds),
+    };
+    let form = form(args.ask.json);
+    let restored = operator::restore_topic(&client(args.ask)?, &request, form).await;
+    restored.map(show)
+}
+
+/// `confirm` gets what the command is about to do.
+pub(super) async fn delete_backup(
+    args: DeleteBackupArgs,
+    confirm: impl FnOnce(&str) -> anyhow::Result<()>,
+) -> anyhow::Result<ExitCode> {
+    let form = form(args.ask.json);
+    let client = client(args.ask)?;
+    let deletion = PlannedDeletion::new(&client, args.lost, args.topic.as_deref()).await?;
+    confirm(&format!("deletes {}", deletion.description()))?;
+    let wait = Duration::from_secs(args.wait.wait_seconds);
+    deletion.run(&client, wait, form).await.map(show)
 }
 
 /// Prints the result of a change that has succeeded.

@@ -64,7 +64,7 @@ pub(super) enum Command {
     Backup(BackupArgs),
     /// Update a stopped controller with the brokers' newer metadata, or restore it from the object store
     Restore(RestoreArgs),
-    /// Bring back a deleted tiered topic with the records that were uploaded
+    /// Bring back a deleted tiered topic, or load the records that a topic has lost from the backup
     RestoreTopic(RestoreTopicArgs),
 }
 
@@ -114,18 +114,42 @@ pub(super) struct BucketArgs {
     /// Take the store at once, without watching for two snapshot intervals whether the old cluster still runs
     #[arg(long, requires = "from_bucket")]
     pub(super) no_wait: bool,
-    /// Only show what would be restored
+    /// Only read the whole backup, and show what would be restored. Exits with 0 only if that is every record up to its last cut
     #[arg(long, requires = "from_bucket")]
     pub(super) dry_run: bool,
 }
 
 #[derive(Args)]
 pub(crate) struct RestoreTopicArgs {
-    /// Name of the deleted topic
+    /// Name of the topic
     pub(super) name: String,
     /// Restore it under this name
     #[arg(long = "as", value_name = "NAME")]
     pub(super) new_name: Option<String>,
+    /// Load the continuous backup's copy of a live topic, even if it has lost no records
+    #[arg(long)]
+    pub(super) from_backup: bool,
+    /// Load only these partitions from the backup, and leave the others empty [default: all]
+    #[arg(long = "partition", value_name = "N,...", value_delimiter = ',')]
+    #[arg(value_parser = parse::number(0..=u32::MAX))]
+    pub(super) partitions: Option<Vec<u32>>,
+    /// How long to wait for a load, in seconds or with a unit. After a timeout it continues, and you can repeat the command
+    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse::duration(SECONDS, 1..=u64::from(u32::MAX)))]
+    pub(super) wait_seconds: u64,
+    #[command(flatten)]
+    pub(super) ask: AskArgs,
+}
+
+#[derive(Args)]
+pub(crate) struct DeleteBackupArgs {
+    /// Delete only the copies of records that leaders have lost. The backup can keep running
+    #[arg(long)]
+    pub(super) lost: bool,
+    /// Only the lost copies of this topic
+    #[arg(long, value_name = "TOPIC", requires = "lost")]
+    pub(super) topic: Option<String>,
+    #[command(flatten)]
+    pub(super) wait: WaitArgs,
     #[command(flatten)]
     pub(super) ask: AskArgs,
 }

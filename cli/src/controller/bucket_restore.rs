@@ -16,6 +16,9 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+/// A real restore reads no larger backup in advance, because the brokers verify what they load.
+const VERIFIED_BYTES_MAX: u64 = 1 << 30;
+
 pub(super) async fn run(
     restore: &RestoreArgs,
     confirmation: Option<Confirmation>,
@@ -34,14 +37,27 @@ pub(super) async fn run(
     let options = args.store.upload_options()?;
     let store =
         StoreClient::open_with(&config, &options, StoreThreads::FEW).with_context(failed)?;
-    let mut snapshot = (Snapshot::read(&store, secret.as_ref()).await).with_context(failed)?;
+    let bytes_max = if args.dry_run {
+        u64::MAX
+    } else {
+        VERIFIED_BYTES_MAX
+    };
+    let reading = Snapshot::read_verified(&store, secret.as_ref(), bytes_max);
+    let mut snapshot = reading.await.with_context(failed)?;
+    let incomplete = snapshot.incomplete_partitions();
     if let Some(confirmation) = confirmation
         && !args.dry_run
     {
-        let effect = format!(
+        let mut effect = format!(
             "takes {config} from the old brokers, and replaces the metadata in {}",
             data.display()
         );
+        if !incomplete.is_empty() {
+            effect += &format!(
+                ", although {} partitions may lack records",
+                incomplete.len()
+            );
+        }
         confirmation.ask(&format!("cluster {}", snapshot.image.cluster_id), &effect)?;
     }
     let target = match args.dry_run {
@@ -66,14 +82,24 @@ pub(super) async fn run(
             .await;
         restored_ms = taken.with_context(failed)?;
     }
-    let restored = Restored::with_backup(
+    let restored = Restored::new(
         &snapshot.image,
         &snapshot.offsets,
         &snapshot.backup_ends(),
+        &incomplete,
         restored_ms,
     )?;
     let mut lines = describe_kept(&snapshot, &restored);
     lines.extend(describe_lost(&snapshot, &restored));
+    if !snapshot.is_verified {
+        lines.push("not verified: the contents of the objects, which only --dry-run reads in a store of this size".to_owned());
+    }
+    if !incomplete.is_empty() {
+        lines.push(format!(
+            "data loss: {} partitions may lack records; the restored cluster reports that until you run `millrace losses --acknowledge`",
+            incomplete.len()
+        ));
+    }
     lines.push(match target {
         Some(target) => {
             target.install(restored).await?;
@@ -84,7 +110,9 @@ pub(super) async fn run(
     });
     let object = json!({
         "cluster_id": snapshot.image.cluster_id,
-        "recovery_point": time(snapshot.taken_ms()),
+        "recovery_point": snapshot.recovery_point_ms().map(time),
+        "snapshot_time": time(snapshot.taken_ms()),
+        "incomplete_partitions": incomplete.len(),
         "dry_run": args.dry_run,
         "topics": snapshot.image.topics.len(),
         "missing_objects": snapshot.missing_objects.values().sum::<usize>(),
@@ -95,7 +123,7 @@ pub(super) async fn run(
             true => format!("{object:#}\n"),
             false => lines.join("\n") + "\n",
         },
-        healthy: !args.dry_run || snapshot.missing_objects.is_empty(),
+        healthy: !args.dry_run || snapshot.is_complete(),
     })
 }
 
@@ -103,8 +131,9 @@ fn describe_kept(snapshot: &Snapshot, restored: &Restored) -> Vec<String> {
     let (image, offsets) = (&snapshot.image, &restored.offsets);
     let mut lines = vec![
         format!("cluster: {}", image.cluster_id),
+        format!("recovery point: {}", describe_recovery_point(snapshot)),
         format!(
-            "recovery point: {} (metadata index {})",
+            "snapshot: {} (metadata index {})",
             time(snapshot.taken_ms()),
             image.index
         ),
@@ -140,6 +169,16 @@ fn describe_kept(snapshot: &Snapshot, restored: &Restored) -> Vec<String> {
         }
     }
     lines
+}
+
+fn describe_recovery_point(snapshot: &Snapshot) -> String {
+    let reason = match snapshot.recovery_point_ms() {
+        Some(ms) => return time(ms),
+        None if snapshot.backup().is_none() => "the store has no continuous backup",
+        None if snapshot.missing_objects.is_empty() => "the first copy was not complete",
+        None => "objects are missing or corrupt",
+    };
+    format!("none, because {reason}")
 }
 
 fn time(ms: i64) -> String {
@@ -179,6 +218,9 @@ fn describe_lost(snapshot: &Snapshot, restored: &Restored) -> Vec<String> {
         vec!["records from those log ends on, and all changes after the recovery point".to_owned()];
     match snapshot.backup() {
         None => lost.extend(describe_lost_without_backup(image)),
+        Some(_) if snapshot.is_paused() => {
+            lost.push("the records that were written since the backup was paused".to_owned());
+        }
         Some(backup) => lost.extend(backup.iter().filter_map(|(key, it)| {
             let since = match it.behind_since_ms? {
                 0 => "its first copy was not complete".to_owned(),
@@ -193,6 +235,10 @@ fn describe_lost(snapshot: &Snapshot, restored: &Restored) -> Vec<String> {
     lost.extend(snapshot.missing_objects.iter().map(|(key, count)| {
         let name = partition_name(image, *key);
         format!("records of {name}, of which {count} objects are missing or corrupt")
+    }));
+    lost.extend(snapshot.partitions_with_lost_copies().iter().map(|key| {
+        let name = partition_name(image, *key);
+        format!("the records that {name} had lost before; `millrace restore-topic` loads them")
     }));
     if restored.lowered_offsets > 0 {
         let count = restored.lowered_offsets;

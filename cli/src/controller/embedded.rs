@@ -3,7 +3,8 @@
 use super::admin::{self, check_target};
 use super::args::{
     AskArgs, BackupArgs, BalancerArgs, BalancerCommand, BrokersArgs, BrokersCommand, Command,
-    FeaturesArgs, LossesArgs, QuorumCommand, ReassignArgs, RestoreArgs, RestoreTopicArgs,
+    DeleteBackupArgs, FeaturesArgs, LossesArgs, QuorumCommand, ReassignArgs, RestoreArgs,
+    RestoreTopicArgs,
 };
 use super::{bucket_restore, mirror};
 use crate::confirm::Confirmation;
@@ -39,8 +40,10 @@ pub(crate) enum Embedded {
     Backup(BackupArgs),
     /// Update a stopped controller with the brokers' newer metadata, or restore it from the object store
     Restore(Confirmed<RestoreArgs>),
-    /// Bring back a deleted tiered topic with the records that were uploaded
+    /// Bring back a deleted tiered topic, or load the records that a topic has lost from the backup
     RestoreTopic(RestoreTopicArgs),
+    /// Delete a paused continuous backup from the object store
+    DeleteBackup(Confirmed<DeleteBackupArgs>),
     /// Copy topics from Kafka or another Millrace cluster at the same offsets, and take them over
     #[command(subcommand, alias = "mirrors")]
     Mirror(mirror::Command),
@@ -140,6 +143,11 @@ pub(crate) fn run(command: Embedded, sources: &Sources) -> Result<ExitCode> {
             Command::Losses(it.confirm(&cluster, |it| {
                 (it.acknowledge).then(|| "erases the record of these losses".to_owned())
             })?)
+        }
+        Embedded::DeleteBackup(mut it) => {
+            let cluster = check_target(&mut it.args.ask, sources, Access::Change)?;
+            let confirm = |effect: &str| it.confirmation.ask(&cluster, effect);
+            return admin::on_runtime(admin::delete_backup(it.args, confirm));
         }
         Embedded::RestoreTopic(mut args) => {
             check_target(&mut args.ask, sources, Access::Change)?;

@@ -9,13 +9,13 @@ pub const RESTORE_SEQUENCE: &str = "backup.restore.sequence";
 
 /// A shorter interval counts as this one.
 const INTERVAL_MS_MIN: u64 = 1_000;
-/// For a restore that is still loading, if the backup was turned off meanwhile.
+/// For a restore that is still loading, if the backup is paused.
 const RESTORING_INTERVAL_MS: u64 = 20_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BackupConfig {
-    /// `None` if there is no backup.
+    /// `None` if the backup is paused, or there is none.
     pub interval_ms: Option<u64>,
     /// Names the restore whose records are still being loaded.
     pub restore_sequence: Option<u64>,

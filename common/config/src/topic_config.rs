@@ -159,7 +159,7 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("Whether a Metadata request for an unknown topic creates the topic."),
     long(crate::backup::INTERVAL_MS, "0", 0, None)
         .at_most(86_400_000)
-        .documented("Time between two backups of all topics and offsets to the object store. 20000 keeps the backup less than a minute old. 0 turns it off, and deletes it."),
+        .documented("Time between two backups of all topics and offsets to the object store. 20000 keeps the backup less than a minute old. 0 pauses the backup, and `millrace delete-backup` deletes it."),
     long(crate::backup::RESTORE_SEQUENCE, "0", 0, None)
         .documented("Read-only. It is set while a restored cluster loads its records from the backup."),
     string(balancer::BROKER_STATE, "active", &["active", "maintenance", "decommission"], None)

@@ -88,6 +88,7 @@ impl MetadataImage {
             self.security_entries(),
             sum(self.replica_states.iter().map(replica_state_entry)),
             archived_entry("store claims", &self.store_claims),
+            archived_entry("backup", &self.backup),
             sum(self.deleted_topics.keys().map(|id| self.deleted_entry(*id))),
             sum(self.mirrors.by_name.keys().map(|it| self.mirror_entry(it))),
             sum(self
@@ -162,6 +163,7 @@ impl MetadataImage {
             MetadataEvent::StoreClaimsChanged(_) => {
                 archived_entry("store claims", &self.store_claims)
             }
+            MetadataEvent::BackupChanged(_) => archived_entry("backup", &self.backup),
             MetadataEvent::DeletedTopicChanged { topic, .. } => self.deleted_entry(*topic),
             MetadataEvent::MirrorChanged { name, .. } => self.mirror_entry(name),
             MetadataEvent::MirroredTopicChanged { topic, .. } => self.mirrored_entry(*topic),

@@ -3,6 +3,7 @@
 //! The control plane's state machine turns commands into events; a broker applies the same events to its own copy, in log
 //! order. A copy at index N is therefore the same everywhere.
 
+use crate::backup::BackupImage;
 use crate::codec::{CodecError, check_level};
 use crate::ids::{
     BrokerEpoch, BrokerId, Incarnation, LeaderEpoch, PartitionEpoch, Position, TopicId,
@@ -59,6 +60,8 @@ pub struct MetadataImage {
     pub deleted_topics: Map<TopicId, DeletedTopic>,
     /// Empty below [`Level::MIRRORS`].
     pub mirrors: MirrorImage,
+    /// Empty below [`Level::SAFE_DEFAULTS`].
+    pub backup: BackupImage,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -186,6 +189,7 @@ pub enum MetadataEvent {
         topic: TopicId,
         record: Option<MirroredTopic>,
     },
+    BackupChanged(BackupImage),
 }
 
 crate::formats! {
@@ -212,6 +216,7 @@ crate::formats! {
         107 DeletedTopicChanged { topic: TopicId, record: Option<DeletedTopic> },
         108 MirrorChanged { name: String, record: Option<Mirror> },
         109 MirroredTopicChanged { topic: TopicId, record: Option<MirroredTopic> },
+        110 BackupChanged(BackupImage),
     }
 }
 
@@ -345,6 +350,7 @@ impl MetadataImage {
             MetadataEvent::EndpointsChanged { broker, endpoints } => {
                 self.security.endpoints.insert(*broker, endpoints.clone());
             }
+            MetadataEvent::BackupChanged(backup) => self.backup.clone_from(backup),
             MetadataEvent::StoreClaimsChanged(claims) => self.store_claims = *claims,
             MetadataEvent::DeletedTopicChanged { topic, record } => match record {
                 Some(record) => self.deleted_topics.insert(*topic, record.clone()),

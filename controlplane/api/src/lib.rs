@@ -5,6 +5,7 @@
 
 #[doc(hidden)]
 pub mod audit;
+pub mod backup;
 pub mod balancing;
 pub mod calls;
 pub mod client;

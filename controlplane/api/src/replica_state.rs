@@ -22,6 +22,9 @@ extensible! {
         5 is_automatic: bool,
         /// The part of the log that is in the object store.
         6 remote: Option<RemoteLog>,
+        /// From feature level 12 on, with a backup: the index of the last command that gave a
+        /// damaged log the lead.
+        20 damage_index: u64,
     }
 }
 

@@ -18,6 +18,8 @@ pub enum LossCause {
     UncleanElection,
     /// Every holder had lost records, and the longest log of another replica was elected.
     DamagedHolders,
+    /// A restore could not bring back all of its records. It needs feature level 12.
+    IncompleteBackup,
 }
 
 /// The latest unacknowledged loss of a partition.

@@ -30,6 +30,7 @@ const STORE_CLAIMS: SectionId = SectionId::new(14, 1);
 const DELETED_TOPICS: SectionId = SectionId::new(15, 1);
 const MIRRORS: SectionId = SectionId::new(16, 1);
 const MIRRORED_TOPICS: SectionId = SectionId::new(17, 1);
+const BACKUP: SectionId = SectionId::new(20, 1);
 
 crate::sectioned! { MetadataImage: 120 was [1 below 6: ImageV1, 2 below 9: ImageV2] }
 
@@ -59,6 +60,7 @@ impl Sectioned for MetadataImage {
         sections.put(DELETED_TOPICS, &self.deleted_topics);
         sections.put(MIRRORS, &self.mirrors.by_name);
         sections.put(MIRRORED_TOPICS, &self.mirrors.topics);
+        sections.put(BACKUP, &self.backup);
     }
 
     fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
@@ -94,6 +96,7 @@ impl Sectioned for MetadataImage {
                 by_name: sections.take(MIRRORS)?,
                 topics: sections.take(MIRRORED_TOPICS)?,
             },
+            backup: sections.take(BACKUP)?,
             ..parts.into()
         })
     }

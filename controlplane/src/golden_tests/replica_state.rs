@@ -12,6 +12,7 @@ pub(super) fn event() -> MetadataEvent {
         topic: TOPIC,
         partition: 1,
         state: ReplicaState {
+            damage_index: 0,
             adding: vec![BrokerId(4), BrokerId(5)],
             removing: vec![BrokerId(3)],
             eligible: vec![BrokerId(2)],

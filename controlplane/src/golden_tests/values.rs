@@ -487,6 +487,7 @@ pub(super) fn image() -> MetadataImage {
         store_claims: Default::default(),
         deleted_topics: Default::default(),
         mirrors: Default::default(),
+        backup: Default::default(),
     }
 }
 

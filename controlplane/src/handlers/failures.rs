@@ -3,7 +3,7 @@
 use super::reports::Failures;
 use super::{Backend, Handlers, RaftGroup};
 use crate::meta::MetaState;
-use control_api::calls::{DescribeFailures, Handler, Outcome, ReportFailure};
+use control_api::calls::{DescribeFailures, Handler, Outcome, ReportFailure, ResolveFailure};
 use control_api::failures::{BACKUP_PREFIX, FailureKind, UNRELIABLE_STORE_PREFIX};
 use control_api::message::ControlError;
 use std::collections::BTreeMap;
@@ -23,6 +23,16 @@ impl<B: Backend> Handler<ReportFailure> for Handlers<B> {
         let (subject, text) = subject_of(&call);
         let text = text.chars().take(TEXT_CHARS_MAX).collect();
         self.failures().insert(subject, (self.0.now(), text));
+        Ok(())
+    }
+}
+
+impl<B: Backend> Handler<ResolveFailure> for Handlers<B> {
+    async fn handle(&self, call: ResolveFailure) -> Outcome<ResolveFailure> {
+        self.0.require_leader(RaftGroup::Meta)?;
+        let ResolveFailure { broker, kind, text } = call;
+        let (subject, _) = subject_of(&ReportFailure { broker, kind, text });
+        self.failures().remove(&subject);
         Ok(())
     }
 }
@@ -53,6 +63,7 @@ fn subject_of(ReportFailure { broker, kind, text }: &ReportFailure) -> (String, 
                 .and_then(|it| it.split_once(": "))
             {
                 Some(("late", rest)) => return ("backup: was late".to_owned(), rest),
+                Some(("catching up", rest)) => return ("backup: was catching up".to_owned(), rest),
                 Some(("incomplete", rest)) => return ("backup: was incomplete".to_owned(), rest),
                 Some(("failed", rest)) => return ("backup: a round failed".to_owned(), rest),
                 Some(("lost", rest)) => return ("backup: a restore lost records".to_owned(), rest),

@@ -4,8 +4,10 @@ use super::{Backend, Handlers, RaftGroup};
 use crate::command::MetaCommand;
 use crate::offsets::pinned_export::{self, PinnedExport};
 use crate::offsets::{OffsetsState, export};
+use crate::proposal;
 use control_api::calls::{
-    ChangeTiers, ExportOffsets, Handler, Outcome, RenewStoreClaim, RestoreTopic, TopicResults,
+    ChangeBackup, ChangeTiers, ExportOffsets, Handler, Outcome, RenewStoreClaim, RestoreTopic,
+    TopicResults,
 };
 use control_api::message::ControlError;
 use control_api::offsets_export::ExportStep;
@@ -37,6 +39,14 @@ impl<B: Backend> Handler<RestoreTopic> for Handlers<B> {
             info!(topic = topic.name, id = %topic.id, "topic restored");
         }
         Ok(results)
+    }
+}
+
+impl<B: Backend> Handler<ChangeBackup> for Handlers<B> {
+    async fn handle(&self, ChangeBackup(change): ChangeBackup) -> Outcome<ChangeBackup> {
+        self.0.require_leader(RaftGroup::Meta)?;
+        let change = (self.0).meta(|state| proposal::backup_change(state.image(), change))?;
+        self.change_meta(MetaCommand::ChangeBackup(change)).await
     }
 }
 

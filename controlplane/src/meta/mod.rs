@@ -5,6 +5,7 @@
 //! simulator.
 
 mod availability;
+mod backup;
 mod balancing;
 mod brokers;
 mod configs;
@@ -87,6 +88,13 @@ impl MetaState {
             integrity: Integrity::default(),
             image,
         }
+    }
+
+    /// The state of a restored cluster, which reports a data loss in these partitions.
+    pub(crate) fn restored(image: MetadataImage, incomplete: &BTreeSet<(TopicId, u32)>) -> Self {
+        let mut state = MetaState::of(image);
+        storage_health::record_restore_losses(&state.image, &mut state.integrity, incomplete);
+        state
     }
 
     pub fn reassignments(&self) -> Vec<OngoingReassignment> {
@@ -312,6 +320,7 @@ impl MetaState {
             MetaCommand::RestoreTopic(restore) => {
                 Response::Topics(vec![deleted_topics::restore(&mut change, restore)])
             }
+            MetaCommand::ChangeBackup(wanted) => done(backup::apply(&mut change, wanted)),
             MetaCommand::ChangeMirror {
                 name,
                 change: wanted,
@@ -484,6 +493,7 @@ impl Change<'_> {
             | MetadataEvent::EndpointsChanged { .. }
             | MetadataEvent::ReplicaStateChanged { .. }
             | MetadataEvent::StoreClaimsChanged(_)
+            | MetadataEvent::BackupChanged(_)
             | MetadataEvent::DeletedTopicChanged { .. }
             | MetadataEvent::MirrorChanged { .. }
             | MetadataEvent::MirroredTopicChanged { .. }

@@ -25,6 +25,7 @@ pub(super) fn publish(change: &mut Change, key: (TopicId, u32)) {
     let (topic, partition) = key;
     let published = change.image.replica_state(topic, partition);
     state.remote = published.and_then(|it| it.remote);
+    state.damage_index = published.map_or(0, |it| it.damage_index);
     if state != *published.unwrap_or(&ReplicaState::default()) {
         change.push(MetadataEvent::ReplicaStateChanged {
             topic,

@@ -1,10 +1,13 @@
 //! Records lost data and stray partitions for operators (feature level 10). No election depends on this state.
 
-use super::Change;
+use super::integrity::Integrity;
+use super::{Change, backup, partition};
 use control_api::ids::{BrokerId, TopicId};
+use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::storage_health::{DataLoss, LossCause, StorageChange, StrayTotals};
+use std::collections::BTreeSet;
 
 pub(super) fn apply(change: &mut Change, wanted: StorageChange) -> Result<(), ControlError> {
     let integrity = &mut *change.integrity;
@@ -39,6 +42,29 @@ pub(super) fn record_loss(
             index,
         };
         change.integrity.losses.insert(place, loss);
+        backup::note_loss(change, place, cause);
+    }
+}
+
+pub(super) fn record_restore_losses(
+    image: &MetadataImage,
+    integrity: &mut Integrity,
+    places: &BTreeSet<(TopicId, u32)>,
+) {
+    let cause = if image.feature_level >= Level::SAFE_DEFAULTS {
+        LossCause::IncompleteBackup
+    } else {
+        LossCause::OlderCopy
+    };
+    for place in places {
+        if let Some(broker) = partition(image, *place).and_then(|it| it.replicas.first()) {
+            let loss = DataLoss {
+                broker: *broker,
+                cause,
+                index: image.index,
+            };
+            integrity.losses.insert(*place, loss);
+        }
     }
 }
 

@@ -6,8 +6,8 @@ use super::table::Table;
 use super::tiering::StoreSummary;
 use super::verdict::Health;
 use super::{
-    balancer, configs, disks, failures, health, mirror_status, partition_health, security,
-    storage_health, tiering, transactions,
+    backup, balancer, configs, disks, failures, health, mirror_status, partition_health, security,
+    storage_health, transactions,
 };
 use control_api::client::ControlClient;
 use control_api::message::NodeStatus;
@@ -47,6 +47,7 @@ impl ClusterStatus {
         );
         let is_problem = |line: &String| line.starts_with("silent:");
         let (silent, reported): (Vec<_>, Vec<_>) = reported.into_iter().partition(is_problem);
+        let backup = backup::find(image, reported);
         let problems = [
             health::problems(&answers),
             partitions.problems,
@@ -54,7 +55,7 @@ impl ClusterStatus {
             silent,
             mirrors.problems,
             storage.problems,
-            Vec::from_iter(tiering::restore_problem(image)),
+            backup.problems,
         ];
         let security_error = security.as_ref().err();
         let security_error = security_error
@@ -62,7 +63,7 @@ impl ClusterStatus {
         let warnings = [
             partitions.warnings,
             disks.warnings,
-            reported,
+            backup.warnings,
             mirrors.warnings,
             Vec::from_iter(balancer.warning.clone()),
             storage.warnings,

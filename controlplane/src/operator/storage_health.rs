@@ -63,6 +63,7 @@ pub async fn losses(
             LossCause::DamagedLeader => "damaged-leader",
             LossCause::UncleanElection => "unclean-election",
             LossCause::DamagedHolders => "damaged-holders",
+            LossCause::IncompleteBackup => "incomplete-backup",
         };
         table.row([
             json!(topic_name(&image, topic)),

@@ -1,30 +1,25 @@
-//! Restores a deleted topic from the object store, and shows the restore of a whole cluster.
+//! Restores a topic from the object store, and shows what the store has.
 
 use super::answers::{Answer, Answers, Form, TIME_MAX, newest};
+use super::backup::{self, TopicRestoreRequest};
 use super::waiting::{ASK_TIME_MAX, metadata};
 use anyhow::{Context, bail, ensure};
 use config_tables::backup::BackupConfig;
+use control_api::backup::BackupSummary;
 use control_api::calls::RestoreTopic;
 use control_api::client::ControlClient;
 use control_api::ids::TopicId;
-use control_api::image::MetadataImage;
 use control_api::inspection::{Inspected, Inspection, StoreState};
 use control_api::level::Level;
 use control_api::message::{ControlError, NodeStatus};
 use control_api::tiering::TopicRestore;
 use serde_json::{Value, json};
 
-/// For `status`, until every partition of a restored cluster is loaded and has reached a new cut.
-pub(super) fn restore_problem(image: &MetadataImage) -> Option<String> {
-    let config = BackupConfig::resolve(image.broker_configs.get(&None));
-    let text = "the restore has not ended: brokers are loading records from the backup";
-    config.restore_sequence.map(|_| text.to_owned())
-}
-
 /// What the metadata says about the object store. Brokers report its failures separately.
 pub(super) struct StoreSummary {
     state: StoreState,
     backup_interval_ms: Option<u64>,
+    backup: Option<BackupSummary>,
 }
 
 impl StoreSummary {
@@ -43,23 +38,31 @@ impl StoreSummary {
         (state.snapshot > 0).then_some(StoreSummary {
             state,
             backup_interval_ms: backup.interval_ms,
+            backup: newest.image.backup.restorable().cloned(),
         })
     }
 
     pub(super) fn json(&self) -> Value {
+        let point_ms = self.backup.as_ref().map(|it| it.recovery_point_ms);
         json!({
             "snapshot": self.state.snapshot,
             "tiered_partitions": self.state.tiered_partitions,
             "tiered_bytes": self.state.tiered_bytes,
             "backup_interval_ms": self.backup_interval_ms,
+            "backup_recovery_point_ms": point_ms.filter(|ms| *ms > 0),
+            "backup_bytes": self.backup.as_ref().map(|it| it.bytes),
         })
     }
 
     pub(super) fn text(&self) -> String {
-        let backup = match self.backup_interval_ms {
+        let mut backup = match self.backup_interval_ms {
             Some(ms) => format!("every {} s", ms / 1_000),
+            None if self.backup.is_some() => "paused".to_owned(),
             None => "off".to_owned(),
         };
+        if let Some(summary) = &self.backup {
+            backup += &format!(", {}", backup::describe_point(summary.recovery_point_ms));
+        }
         format!(
             "object store at snapshot {}: {} tiered partitions with {} MiB, continuous backup {backup}\n",
             self.state.snapshot,
@@ -69,14 +72,25 @@ impl StoreSummary {
     }
 }
 
+/// Brings back a deleted tiered topic. Without one, it loads the backup's copy of a topic that has
+/// lost records.
 pub async fn restore_topic(
     client: &ControlClient,
-    name: &str,
-    new_name: &str,
+    request: &TopicRestoreRequest<'_>,
     form: Form,
 ) -> anyhow::Result<Answer> {
+    let TopicRestoreRequest { name, new_name, .. } = *request;
     let failed = format!("cannot restore topic {name}");
-    let level = metadata(client).await?.feature_level;
+    let image = metadata(client).await?;
+    let existing = image.topic(name);
+    let load = async || {
+        let loaded = backup::load_topic(client, &image, request, form).await;
+        loaded.with_context(|| failed.clone())
+    };
+    if request.from_backup || request.partitions.is_some() {
+        return load().await;
+    }
+    let level = image.feature_level;
     ensure!(level >= Level::TIERING, "{failed}: it was not tiered");
     let restore = TopicRestore {
         name: name.to_owned(),
@@ -88,7 +102,15 @@ pub async fn restore_topic(
         Some(Err(ControlError::TopicExists)) => {
             bail!("{failed}: topic {new_name} exists; choose another name with --as")
         }
-        Some(Err(ControlError::InvalidRequest(reason))) => bail!("{failed}: {reason}"),
+        Some(Err(ControlError::InvalidRequest(reason))) => match existing {
+            Some(topic) if backup::needs_backup(client, &image, topic.id).await? => {
+                return load().await;
+            }
+            Some(_) if image.backup.restorable().is_some() => {
+                bail!("{failed}: {reason}; --from-backup loads the backup's copy of the live topic")
+            }
+            Some(_) | None => bail!("{failed}: {reason}"),
+        },
         result => result.context("the reply is empty")?.context(failed)?,
     };
     let partitions = topic.partitions.len();

@@ -13,7 +13,7 @@ use control_api::message::CommittedOffset;
 use control_api::offsets_export::ExtraEntry;
 use control_api::share::PartitionId;
 use control_api::tiering::OffsetPage;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// The states that the controllers start with.
@@ -26,19 +26,14 @@ pub struct Restored {
 
 impl Restored {
     /// The retention of the offsets starts again at `restored_ms`, because their groups have no members.
+    ///
+    /// `backup_ends` are the log ends that a backup restores. The cluster reports a data loss in
+    /// the `incomplete` partitions.
     pub fn new(
         image: &MetadataImage,
         pages: &[OffsetPage],
-        restored_ms: i64,
-    ) -> anyhow::Result<Restored> {
-        Restored::with_backup(image, pages, &BTreeMap::new(), restored_ms)
-    }
-
-    /// As [`Restored::new`], with the log ends that a backup restores.
-    pub fn with_backup(
-        image: &MetadataImage,
-        pages: &[OffsetPage],
         backup_ends: &BTreeMap<PartitionId, i64>,
+        incomplete: &BTreeSet<PartitionId>,
         restored_ms: i64,
     ) -> anyhow::Result<Restored> {
         let end_of = |(topic, number): PartitionId| {
@@ -72,7 +67,7 @@ impl Restored {
         });
         Ok(Restored {
             offsets: export::import(image.feature_level, kept),
-            meta: MetaState::of(with_margins(image)?),
+            meta: MetaState::restored(with_margins(image)?, incomplete),
             lowered_offsets,
         })
     }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use clap::builder::BoolishValueParser;
+use dataplane_base::io::objects::CHECK_DIRECTORY;
 use process_support::parse;
 
 use crate::io::objects::client::{
@@ -198,16 +199,15 @@ pub(super) fn probe(
     config: &StoreConfig,
     options: &UploadOptions,
 ) -> Result<Option<String>, StoreError> {
-    const DIRECTORY: &str = "millrace-check";
     let store = StoreClient::open_with(config, options, StoreThreads::FEW)
         .map_err(|error| Cause::Unavailable.error(error))?;
-    let part = format!("{:016x}", RandomState::new().hash_one(DIRECTORY));
-    let name = format!("{DIRECTORY}/{part}");
+    let part = format!("{:016x}", RandomState::new().hash_one(CHECK_DIRECTORY));
+    let name = format!("{CHECK_DIRECTORY}/{part}");
     futures::executor::block_on(async {
         store.create(name.clone(), b"first".to_vec()).await?;
         let repeated = store.create(name.clone(), b"second".to_vec()).await;
         let read = repeated.and(store.get(name.clone(), None).await);
-        let listed = store.list(DIRECTORY.to_owned()).await;
+        let listed = store.list(CHECK_DIRECTORY.to_owned()).await;
         store.delete(vec![name]).await?;
         let fault = match &*read? {
             b"first" if listed?.contains(&part) => return read_owner(&store).await,

@@ -1,6 +1,6 @@
 //! Reads a cluster's newest metadata snapshot from its object store, and takes the store over for the restored cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::ops::Range;
 
@@ -8,6 +8,8 @@ use anyhow::{Context, bail, ensure};
 use config_tables::backup::RESTORE_SEQUENCE;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
+use control_api::message::CommittedOffset;
+use control_api::offsets_export::ExtraEntry;
 use control_api::secret::Secret;
 use control_api::share::PartitionId;
 use control_api::tiering::{OffsetPage, StoreClaim, StoreClaims};
@@ -25,6 +27,8 @@ use crate::messages::catalog::{BackupNames, Catalog};
 const REQUESTS_IN_FLIGHT: usize = 32;
 /// A running cluster makes a claim within two intervals and this.
 const CLAIM_MARGIN_MS: u64 = 5_000;
+/// Each further one reads only the objects that are new or failed.
+const VERIFICATIONS_MAX: usize = 3;
 
 /// A snapshot that was read whole.
 pub struct Snapshot {
@@ -36,6 +40,8 @@ pub struct Snapshot {
     pub skipped: Vec<StoreError>,
     /// The partitions whose objects are not all in the store, and how many each lacks.
     pub missing_objects: BTreeMap<PartitionId, usize>,
+    /// Whether the objects were read, and not only listed.
+    pub is_verified: bool,
     catalog: Option<Catalog>,
     claim: StoredClaim,
     /// That of the newest claim in the store.
@@ -47,7 +53,7 @@ pub struct Snapshot {
 #[non_exhaustive]
 pub struct BackedUp {
     pub offsets: Range<i64>,
-    /// `None` if it is as of the snapshot's cut. Otherwise the time of the last cut that it has
+    /// `None` if it is as of the snapshot. Otherwise the time of the last cut that it has
     /// reached, or 0.
     pub behind_since_ms: Option<i64>,
 }
@@ -97,6 +103,7 @@ impl Snapshot {
                     offsets: parts.offsets,
                     skipped: skipped.clone(),
                     missing_objects,
+                    is_verified: false,
                     catalog: parts.catalog,
                     claim: parts.claim,
                     last_sequence: sequences[sequences.len() - 1],
@@ -108,23 +115,111 @@ impl Snapshot {
             let text = format!("snapshot {sequence} lacks {missing} objects");
             skipped.push(Cause::NotFound.error(text));
         }
-        match (best, skipped.first()) {
-            (Some(snapshot), _) => Ok(snapshot),
+        let mut snapshot = match (best, skipped.first()) {
+            (Some(snapshot), _) => snapshot,
             (None, Some(error)) => bail!("no snapshot of cluster {cluster} is intact: {error}"),
             (None, None) => bail!("it has no snapshot of cluster {cluster}"),
+        };
+        snapshot.use_offsets_of_cut(store).await?;
+        Ok(snapshot)
+    }
+
+    /// As [`Snapshot::read`]. If the records take at most `bytes_max`, it also reads them all, and
+    /// counts the corrupt objects as missing.
+    pub async fn read_verified(
+        store: &dyn ObjectStore,
+        secret: Option<&Secret>,
+        bytes_max: u64,
+    ) -> anyhow::Result<Self> {
+        let check = ObjectCheck::reading(store);
+        let mut attempts = 0;
+        loop {
+            let mut snapshot = Snapshot::read(store, secret).await?;
+            if snapshot.bytes() > bytes_max {
+                return Ok(snapshot);
+            }
+            let missing = check.missing(&snapshot.image, snapshot.catalog.as_ref());
+            snapshot.missing_objects = missing.await?;
+            snapshot.is_verified = true;
+            attempts += 1;
+            if snapshot.missing_objects.is_empty() || attempts == VERIFICATIONS_MAX {
+                return Ok(snapshot);
+            }
+            // A running cluster may have replaced the objects meanwhile.
+            let sequences = claim_sequences(store, &snapshot.image.cluster_id).await?;
+            if sequences.last() == Some(&snapshot.last_sequence) {
+                return Ok(snapshot);
+            }
         }
+    }
+
+    /// Of the records in the remote tiers and in the backup.
+    fn bytes(&self) -> u64 {
+        let tiers = self.image.replica_states.values();
+        let tiers = tiers.filter_map(|it| Some(it.remote?.manifest.all.bytes));
+        let entries = self.catalog.iter().flat_map(|it| it.partitions.values());
+        tiers.chain(entries.map(|it| it.copy.bytes())).sum()
+    }
+
+    /// Later offsets would skip the input of results that a paused backup lacks.
+    async fn use_offsets_of_cut(&mut self, store: &dyn ObjectStore) -> Result<(), StoreError> {
+        let Some(catalog) = self.catalog.as_ref().filter(|_| self.is_paused()) else {
+            return Ok(());
+        };
+        let cluster = &self.image.cluster_id;
+        let mut of_cut = match read_parts(store, cluster, catalog.cut.sequence).await {
+            Err(error) if is_lost(&error) => return Ok(()),
+            parts => parts?.offsets,
+        };
+        let is_from_backup = |entry: &CommittedOffset| {
+            let key = match ExtraEntry::decode(entry) {
+                Some(ExtraEntry::ShareStart { partition, .. }) => partition,
+                Some(_) | None => (entry.topic, entry.partition),
+            };
+            let state = self.image.replica_state(key.0, key.1);
+            let remote_end = state.and_then(|it| it.remote).map_or(0, |it| it.end());
+            (catalog.partitions.get(&key)).is_some_and(|it| it.copy.end >= remote_end)
+        };
+        for (_, entries) in of_cut.iter_mut().flat_map(|it| &mut it.0) {
+            entries.retain(is_from_backup);
+        }
+        for (_, entries) in self.offsets.iter_mut().flat_map(|it| &mut it.0) {
+            entries.retain(|it| !is_from_backup(it));
+        }
+        self.offsets.append(&mut of_cut);
+        Ok(())
+    }
+
+    fn partitions(&self) -> impl Iterator<Item = PartitionId> {
+        let topics = self.image.topics.values();
+        topics.flat_map(|topic| (0..topic.partitions.len() as u32).map(|it| (topic.id, it)))
+    }
+
+    /// Whether the snapshot is later than the backup's last cut.
+    pub fn is_paused(&self) -> bool {
+        let sequence = self.claim.snapshot.id.sequence;
+        (self.catalog.as_ref()).is_some_and(|it| it.cut.sequence < sequence)
+    }
+
+    /// Whether the cluster had stored a later snapshot. Every controller's restore finds the same.
+    fn is_outdated(&self) -> bool {
+        let is_takeover =
+            self.claim.restored_ms.is_some() && self.claim.claim.sequence == self.last_sequence;
+        self.claim.snapshot.id.sequence + u64::from(is_takeover) < self.last_sequence
     }
 
     /// `None` if the cluster had no backup.
     pub fn backup(&self) -> Option<BTreeMap<PartitionId, BackedUp>> {
         let catalog = self.catalog.as_ref()?;
-        let behind = BTreeMap::from_iter(catalog.behind());
-        let partitions = catalog.partitions.iter().map(|(key, entry)| {
+        let partitions = self.partitions().map(|key| {
+            let entry = catalog.partitions.get(&key);
+            let as_of = entry.map_or(catalog.cut, |it| it.as_of);
+            let is_behind = self.is_paused() || as_of != catalog.cut;
             let backed_up = BackedUp {
-                offsets: entry.start..entry.copy.end,
-                behind_since_ms: behind.get(key).map(|it| it.as_of.taken_ms),
+                offsets: entry.map_or(0..0, |it| it.start..it.copy.end),
+                behind_since_ms: is_behind.then_some(as_of.taken_ms),
             };
-            (*key, backed_up)
+            (key, backed_up)
         });
         Some(partitions.collect())
     }
@@ -135,7 +230,38 @@ impl Snapshot {
         partitions.map(|(key, it)| (key, it.offsets.end)).collect()
     }
 
-    /// The recovery point.
+    pub fn partitions_with_lost_copies(&self) -> BTreeSet<PartitionId> {
+        let lost = self.catalog.iter().flat_map(|it| &it.lost);
+        lost.map(|it| it.partition).collect()
+    }
+
+    /// The partitions that may lack records from before the cluster's last snapshot.
+    pub fn incomplete_partitions(&self) -> BTreeSet<PartitionId> {
+        let Some(backup) = self.backup().filter(|_| !self.is_outdated()) else {
+            return self.partitions().collect();
+        };
+        let behind = backup.iter().filter(|(_, it)| it.behind_since_ms.is_some());
+        let keys = behind
+            .map(|(key, _)| key)
+            .chain(self.missing_objects.keys());
+        keys.copied().collect()
+    }
+
+    /// Whether it restores every record up to the cluster's last snapshot.
+    pub fn is_complete(&self) -> bool {
+        self.recovery_point_ms().is_some()
+            && !self.is_paused()
+            && !self.is_outdated()
+            && self.incomplete_partitions().is_empty()
+    }
+
+    /// The time before which every committed record is restored, if there is one.
+    pub fn recovery_point_ms(&self) -> Option<i64> {
+        let point_ms = self.catalog.as_ref()?.recovery_point_ms();
+        (point_ms > 0 && self.missing_objects.is_empty()).then_some(point_ms)
+    }
+
+    /// The time of its metadata.
     pub fn taken_ms(&self) -> i64 {
         self.claim.snapshot.taken_ms
     }
@@ -183,7 +309,8 @@ impl Snapshot {
         ensure!(newest.snapshot == self.claim.snapshot, running());
         if let Some(catalog) = &self.catalog {
             let name = BackupNames::new(cluster).restore(sequence);
-            store.create(name.clone(), catalog.encode()).await?;
+            let bytes = catalog.encode(self.image.feature_level);
+            store.create(name.clone(), bytes).await?;
             let stored = get(store, name, Catalog::decode).await?;
             ensure!(
                 stored == *catalog,
@@ -192,6 +319,8 @@ impl Snapshot {
             let configs = self.image.broker_configs.entry(None).or_default();
             configs.insert(RESTORE_SEQUENCE.to_owned(), sequence.to_string());
         }
+        // The restored cluster needs what the old one was about to delete.
+        self.image.backup.deletions.clear();
         self.image.store_claims = StoreClaims {
             previous: StoreClaim::default(),
             current: newest.claim,

@@ -1,4 +1,4 @@
-//! Verifies that a store has every object that a snapshot needs.
+//! Verifies that a store has every object that a snapshot needs, and optionally their contents.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,18 +8,31 @@ use control_api::image::MetadataImage;
 use control_api::share::PartitionId;
 use control_api::tiering::{ObjectId, RemoteLog};
 use futures::{StreamExt, TryStreamExt, stream};
+use tokio::sync::Semaphore;
 
 use crate::io::objects::{Cause, ObjectStore, StoreError};
-use crate::log::remote::format::{Directory, Kind, Manifest};
-use crate::log::remote::store::corrupt;
-use crate::messages::catalog::{BackupNames, Catalog};
+use crate::log::Offset;
+use crate::log::remote::format::{Directory, Entry, Kind, Manifest};
+use crate::messages::catalog::{BackupNames, Catalog, Piece};
 
 const PARTITIONS_IN_FLIGHT: usize = 32;
+/// Each holds an object in memory.
+const READS_IN_FLIGHT: usize = 16;
+/// A response may have been corrupted on its way.
+const ATTEMPTS_MAX: usize = 3;
 
-/// Remembers its listings, because consecutive snapshots share most objects.
+/// Remembers its listings and results, because consecutive snapshots share most objects.
 pub(super) struct ObjectCheck<'a> {
     store: &'a dyn ObjectStore,
     listings: RefCell<BTreeMap<String, Rc<BTreeSet<String>>>>,
+    /// `None` if it reads no records.
+    reads: Option<Reads>,
+}
+
+struct Reads {
+    permits: Semaphore,
+    /// Data objects, and pieces by their positions.
+    intact: RefCell<BTreeSet<(ObjectId, u32)>>,
 }
 
 impl<'a> ObjectCheck<'a> {
@@ -27,6 +40,19 @@ impl<'a> ObjectCheck<'a> {
         ObjectCheck {
             store,
             listings: RefCell::default(),
+            reads: None,
+        }
+    }
+
+    /// It counts a truncated or corrupt object as missing.
+    pub(super) fn reading(store: &'a dyn ObjectStore) -> Self {
+        let reads = Reads {
+            permits: Semaphore::new(READS_IN_FLIGHT),
+            intact: RefCell::default(),
+        };
+        ObjectCheck {
+            reads: Some(reads),
+            ..ObjectCheck::new(store)
         }
     }
 
@@ -37,20 +63,29 @@ impl<'a> ObjectCheck<'a> {
         catalog: Option<&Catalog>,
     ) -> Result<BTreeMap<PartitionId, usize>, StoreError> {
         let names = BackupNames::new(&image.cluster_id);
-        let mut missing = BTreeMap::new();
         let mut logs = Vec::new();
+        let mut shared = BTreeMap::<ObjectId, Vec<(PartitionId, Piece)>>::new();
         for (key, state) in image.replica_states.iter() {
             let located = |it| (*key, Directory::of(&image.cluster_id, &it, key.1), it);
             logs.extend(state.remote.filter(|it| !it.is_empty()).map(located));
         }
-        for (key, entry) in catalog.iter().flat_map(|it| &it.partitions) {
-            let located = |it: RemoteLog| (*key, names.base(it.generation, *key), it);
+        let entries = catalog.iter().flat_map(|it| &it.partitions);
+        for (key, entry) in entries.filter(|(key, _)| image.topics.contains_key(&key.0)) {
+            let located = |it: RemoteLog| (*key, names.base(&it, key.1), it);
             logs.extend(entry.copy.base.map(located));
             for piece in &entry.copy.pieces {
-                if !self.exists(&names.shared(piece.object)).await? {
-                    *missing.entry(*key).or_default() += 1;
-                }
+                shared.entry(piece.object).or_default().push((*key, *piece));
             }
+        }
+        let mut missing = BTreeMap::new();
+        // One listing then serves all shared objects.
+        if let Some((id, _)) = shared.first_key_value().filter(|_| self.reads.is_none()) {
+            self.exists(&names.shared(*id)).await?;
+        }
+        let checks = stream::iter(shared).map(|(id, it)| self.lost_pieces(names.shared(id), it));
+        let lost: Vec<_> = checks.buffered(READS_IN_FLIGHT).try_collect().await?;
+        for key in lost.into_iter().flatten() {
+            *missing.entry(key).or_default() += 1;
         }
         let checks = stream::iter(logs).map(async |(key, directory, remote)| {
             Ok::<_, StoreError>((key, self.missing_of_log(&directory, &remote).await?))
@@ -62,6 +97,33 @@ impl<'a> ObjectCheck<'a> {
         Ok(missing)
     }
 
+    /// The partitions whose pieces this shared object lacks.
+    async fn lost_pieces(
+        &self,
+        name: String,
+        mut pieces: Vec<(PartitionId, Piece)>,
+    ) -> Result<Vec<PartitionId>, StoreError> {
+        if let Some(reads) = &self.reads {
+            let id = |piece: &Piece| (piece.object, piece.position);
+            pieces.retain(|(_, it)| !reads.intact.borrow().contains(&id(it)));
+            let is_verified = pieces.is_empty();
+            let verify = |object: &[u8]| {
+                let intact = pieces.extract_if(.., |(_, it)| it.is_intact_in(object));
+                reads
+                    .intact
+                    .borrow_mut()
+                    .extend(intact.map(|(_, it)| id(&it)));
+                pieces.is_empty().then_some(())
+            };
+            if !is_verified {
+                self.read(name, verify).await?;
+            }
+        } else if self.exists(&name).await? {
+            pieces.clear();
+        }
+        Ok(pieces.into_iter().map(|(key, _)| key).collect())
+    }
+
     async fn missing_of_log(
         &self,
         directory: &Directory,
@@ -70,36 +132,62 @@ impl<'a> ObjectCheck<'a> {
         let mut manifests = vec![remote.manifest.id];
         let mut missing = 0;
         while let Some(id) = manifests.pop() {
-            let Some(manifest) = self.read_manifest(directory, id).await? else {
+            let name = directory.object(id, Kind::Manifest);
+            let Some(manifest) = self.read(name, |it| Manifest::decode(it).ok()).await? else {
                 missing += 1;
                 continue;
             };
-            let pages = manifest.pages.iter().filter(|it| it.end().0 > remote.start);
+            let start = Offset(remote.start);
+            let pages = manifest.pages.iter().filter(|it| it.end() > start);
             manifests.extend(pages.map(|it| it.id));
-            for object in manifest
-                .objects
-                .iter()
-                .filter(|it| it.end().0 > remote.start)
-            {
-                let name = directory.object(object.id, Kind::Data);
-                missing += usize::from(!self.exists(&name).await?);
-            }
+            let objects = stream::iter(manifest.objects.iter().filter(|it| it.end() > start));
+            let checks = objects.map(|it| self.has_data(directory, it, start));
+            // Without reads, the first check lists the directory for all.
+            let in_flight = self.reads.as_ref().map_or(1, |_| READS_IN_FLIGHT);
+            let found: Vec<bool> = checks.buffered(in_flight).try_collect().await?;
+            missing += found.into_iter().filter(|is_found| !is_found).count();
         }
         Ok(missing)
     }
 
-    /// `None` if it is missing or corrupt.
-    async fn read_manifest(
+    async fn has_data(
         &self,
         directory: &Directory,
-        id: ObjectId,
-    ) -> Result<Option<Manifest>, StoreError> {
-        let name = directory.object(id, Kind::Manifest);
-        let bytes = self.store.get(name.clone(), None).await;
-        match bytes.and_then(|it| Manifest::decode(&it).map_err(|error| corrupt(&name, error))) {
-            Err(error) if matches!(error.cause, Cause::NotFound | Cause::Corrupt) => Ok(None),
-            read => read.map(Some),
+        object: &Entry,
+        start: Offset,
+    ) -> Result<bool, StoreError> {
+        let name = directory.object(object.id, Kind::Data);
+        let Some(reads) = &self.reads else {
+            return self.exists(&name).await;
+        };
+        if !reads.intact.borrow().contains(&(object.id, 0)) {
+            let _permit = reads.permits.acquire().await;
+            let verify = |bytes: &[u8]| object.is_intact(bytes, start).then_some(());
+            if self.read(name, verify).await?.is_none() {
+                return Ok(false);
+            }
+            reads.intact.borrow_mut().insert((object.id, 0));
         }
+        Ok(true)
+    }
+
+    /// `None` if it is missing, or if `decode` keeps refusing it.
+    async fn read<T>(
+        &self,
+        name: String,
+        mut decode: impl FnMut(&[u8]) -> Option<T>,
+    ) -> Result<Option<T>, StoreError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let decoded = match self.store.get(name.clone(), None).await {
+                Err(error) if error.cause == Cause::NotFound => break,
+                Err(error) if error.cause == Cause::Corrupt => None,
+                bytes => decode(&bytes?),
+            };
+            if decoded.is_some() {
+                return Ok(decoded);
+            }
+        }
+        Ok(None)
     }
 
     async fn exists(&self, name: &str) -> Result<bool, StoreError> {

@@ -60,6 +60,7 @@ pub(super) fn check_event(ours: &MetadataImage, event: &MetadataEvent) -> Checke
         | MetadataEvent::EndpointsChanged { .. }
         | MetadataEvent::ReplicaStateChanged { .. }
         | MetadataEvent::StoreClaimsChanged(_)
+        | MetadataEvent::BackupChanged(_)
         | MetadataEvent::DeletedTopicChanged { .. }
         | MetadataEvent::MirrorChanged { .. }
         | MetadataEvent::MirroredTopicChanged { .. }

@@ -41,8 +41,19 @@ pub(crate) struct CopyRequest {
 pub(crate) struct CopyTask {
     pub(crate) entry: Entry,
     pub(crate) sample: Sample,
-    /// Whether a copy may be given up although the log has none of its records.
-    pub(crate) accepts_total_loss: bool,
+    /// Whether a copy may be given up although the log lacks some of its records.
+    pub(crate) accepts_loss: bool,
+}
+
+impl CopyTask {
+    pub(crate) fn unchanged(&self, obstacle: Option<Obstacle>) -> Copied {
+        Copied {
+            partition: self.sample.partition,
+            entry: self.entry.clone(),
+            garbage: Vec::new(),
+            obstacle,
+        }
+    }
 }
 
 /// A leader's log at the cut.
@@ -96,8 +107,8 @@ pub(crate) enum Obstacle {
     Outdated,
     #[error("its records are not committed")]
     Uncommitted,
-    #[error("its log has lost every record that the backup has")]
-    TotalLoss,
+    #[error("its log has lost records that the backup has")]
+    Loss,
     #[error("{0}")]
     Read(String),
     /// Other partitions would fail alike, so the last consistent cut stays.

@@ -4,6 +4,7 @@
 //! CLUSTER/backup/SEQUENCE-RANDOM.records       pieces of many partitions, back to back
 //! CLUSTER/backup/GENERATION-TOPIC-PARTITION/   one partition's objects, as in a remote tier
 //! CLUSTER/backup/SEQUENCE.restore              the catalog from which a restored cluster loads
+//! CLUSTER/backup/SEQUENCE-RANDOM.plan          the catalog from which a new topic loads
 //! ```
 //! The types here are stored, so a change needs a new version and a new feature level.
 
@@ -11,6 +12,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Context;
 use control_api::codec;
+use control_api::ids::TopicId;
 use control_api::level::Level;
 use control_api::share::PartitionId;
 use control_api::tiering::{ObjectId, RemoteLog};
@@ -23,11 +25,65 @@ pub(crate) const GENERATION_RANDOM_BITS: u32 = 20;
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 pub(crate) struct Catalog {
+    /// The last one. The snapshots of a paused backup repeat it.
     pub(crate) cut: CutId,
     pub(crate) partitions: BTreeMap<PartitionId, Entry>,
+    /// The oldest first. They may share objects with the current copies.
+    pub(crate) lost: Vec<LostCopy>,
+    /// By the topic that is being loaded.
+    pub(crate) loads: BTreeMap<TopicId, Load>,
+    /// It reflects the requests and the damage that the metadata shows up to this index.
+    pub(crate) metadata_index: u64,
 }
 
-control_api::formats! { struct Catalog: 127 }
+control_api::formats! { struct Catalog: 127 was [1 below 12: CatalogV1] }
+
+#[derive(Archive, Serialize, Deserialize)]
+struct CatalogV1 {
+    cut: CutId,
+    partitions: BTreeMap<PartitionId, Entry>,
+}
+
+impl From<&Catalog> for CatalogV1 {
+    fn from(catalog: &Catalog) -> Self {
+        CatalogV1 {
+            cut: catalog.cut,
+            partitions: catalog.partitions.clone(),
+        }
+    }
+}
+
+impl From<CatalogV1> for Catalog {
+    fn from(stored: CatalogV1) -> Self {
+        Catalog {
+            cut: stored.cut,
+            partitions: stored.partitions,
+            ..Catalog::default()
+        }
+    }
+}
+
+/// A partition's copy as it was before its leader lost records.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
+pub(crate) struct LostCopy {
+    pub(crate) partition: PartitionId,
+    pub(crate) entry: Entry,
+    /// The metadata index at which it was kept.
+    pub(crate) index: u64,
+    /// The topic that it was last loaded into.
+    pub(crate) restored_as: Option<TopicId>,
+}
+
+/// The copies that a new topic gets. Their objects stay until it is loaded.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
+pub(crate) struct Load {
+    pub(crate) source: TopicId,
+    pub(crate) plan: ObjectId,
+    /// The last one when the copies were chosen.
+    pub(crate) cut: CutId,
+    /// By the partition's number.
+    pub(crate) entries: BTreeMap<u32, Entry>,
+}
 
 /// The default is before all cuts.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -84,8 +140,8 @@ pub(crate) struct Piece {
 }
 
 impl Catalog {
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut bytes = codec::encode_at(Level::BACKUP, self);
+    pub(crate) fn encode(&self, level: Level) -> Vec<u8> {
+        let mut bytes = codec::encode_at(level, self);
         bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
         bytes
     }
@@ -103,21 +159,46 @@ impl Catalog {
         times.fold(self.cut.taken_ms, i64::min)
     }
 
-    /// The partitions that have not reached the catalog's cut.
-    pub(crate) fn behind(&self) -> impl Iterator<Item = (&PartitionId, &Entry)> {
-        self.partitions
-            .iter()
-            .filter(|(_, it)| it.as_of != self.cut)
+    /// Each with the number of its partition.
+    pub(crate) fn current_copies(&self) -> impl Iterator<Item = (u32, &LogCopy)> {
+        let entries = self.partitions.iter();
+        entries.flat_map(|(key, entry)| entry.copies().map(|it| (key.1, it)))
+    }
+
+    /// The lost copies and those of loads, as [`Catalog::current_copies`].
+    pub(crate) fn retained_copies(&self) -> impl Iterator<Item = (u32, &LogCopy)> {
+        let lost = self.lost.iter().map(|it| (it.partition.1, &it.entry.copy));
+        let loaded = self.loads.values().flat_map(|it| &it.entries);
+        lost.chain(loaded.map(|(number, entry)| (*number, &entry.copy)))
     }
 }
 
 impl Entry {
+    pub(crate) fn has_records(&self) -> bool {
+        self.copy.end > self.start
+    }
+
     pub(crate) fn copies(&self) -> impl Iterator<Item = &LogCopy> {
         std::iter::once(&self.copy).chain(&self.rewrite)
     }
 }
 
+impl Piece {
+    /// Whether the bytes of its shared object have it.
+    pub(crate) fn is_intact_in(&self, object: &[u8]) -> bool {
+        let bytes = object.get(self.position as usize..);
+        let bytes = bytes.and_then(|it| it.get(..self.bytes as usize));
+        bytes.is_some_and(|it| crc32c::crc32c(it) == self.crc)
+    }
+}
+
 impl LogCopy {
+    /// What a listing of the backup's directory must show for this copy of partition `number`.
+    pub(crate) fn objects(&self, number: u32) -> impl Iterator<Item = Listed> {
+        let pieces = self.pieces.iter().map(|it| Listed::Shared(it.object));
+        pieces.chain(self.base.map(|it| Listed::of_base(&it, number)))
+    }
+
     pub(crate) fn bytes(&self) -> u64 {
         let pieces: u64 = self.pieces.iter().map(|it| u64::from(it.bytes)).sum();
         pieces + self.base.map_or(0, |it| it.manifest.all.bytes)
@@ -129,9 +210,10 @@ impl LogCopy {
 pub(crate) struct BackupNames(String);
 
 /// What a name in the backup's directory stands for.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Listed {
     Shared(ObjectId),
+    Plan(ObjectId),
     Base {
         generation: u64,
         partition: PartitionId,
@@ -139,6 +221,15 @@ pub(crate) enum Listed {
     Restore {
         sequence: u64,
     },
+}
+
+impl Listed {
+    pub(crate) fn of_base(base: &RemoteLog, number: u32) -> Listed {
+        Listed::Base {
+            generation: base.generation,
+            partition: (base.origin, number),
+        }
+    }
 }
 
 impl BackupNames {
@@ -154,7 +245,20 @@ impl BackupNames {
         format!("{}/{:016x}-{:016x}.records", self.0, id.sequence, id.random)
     }
 
-    pub(crate) fn base(&self, generation: u64, (topic, number): PartitionId) -> Directory {
+    pub(crate) fn plan(&self, id: ObjectId) -> String {
+        format!("{}/{:016x}-{:016x}.plan", self.0, id.sequence, id.random)
+    }
+
+    /// The directory is named after the topic that uploaded it, whichever topic loads it.
+    pub(crate) fn base(&self, base: &RemoteLog, number: u32) -> Directory {
+        self.base_directory(base.generation, (base.origin, number))
+    }
+
+    pub(crate) fn base_directory(
+        &self,
+        generation: u64,
+        (topic, number): PartitionId,
+    ) -> Directory {
         Directory::new(&self.0, generation, topic, number)
     }
 
@@ -164,13 +268,19 @@ impl BackupNames {
 
     /// Reads the last part of a name. `None` if no broker gave that name.
     pub(crate) fn parse(name: &str) -> Option<Listed> {
-        let hex = |digits| u64::from_str_radix(digits, 16).ok();
-        if let Some(id) = name.strip_suffix(".records") {
+        let hex = |digits: &str| u64::from_str_radix(digits, 16).ok();
+        let object = |id: &str| {
             let (sequence, random) = id.split_once('-')?;
-            return Some(Listed::Shared(ObjectId {
+            Some(ObjectId {
                 sequence: hex(sequence)?,
                 random: hex(random)?,
-            }));
+            })
+        };
+        if let Some(id) = name.strip_suffix(".records") {
+            return object(id).map(Listed::Shared);
+        }
+        if let Some(id) = name.strip_suffix(".plan") {
+            return object(id).map(Listed::Plan);
         }
         if let Some(sequence) = name.strip_suffix(".restore") {
             return hex(sequence).map(|sequence| Listed::Restore { sequence });
@@ -186,7 +296,6 @@ impl BackupNames {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use control_api::ids::TopicId;
 
     const OBJECT: ObjectId = ObjectId {
         sequence: 26,
@@ -225,17 +334,40 @@ mod tests {
             commits: vec![1_000],
             as_of: cut,
         };
-        let partitions = [((TopicId([3; 16]), 2), entry)].into();
-        let catalog = Catalog { cut, partitions };
-        let path = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../tests/golden/backup-catalog.1"
-        );
-        if std::env::var_os("MILLRACE_WRITE_GOLDEN").is_some() && std::fs::read(path).is_err() {
-            std::fs::write(path, catalog.encode()).unwrap();
+        let partitions = [((TopicId([3; 16]), 2), entry.clone())].into();
+        let mut catalog = Catalog {
+            cut,
+            partitions,
+            ..Catalog::default()
+        };
+        check_golden(1, Level::BACKUP, &catalog);
+        let (source, loaded) = (TopicId([3; 16]), TopicId([4; 16]));
+        catalog.lost.push(LostCopy {
+            partition: (source, 2),
+            entry: entry.clone(),
+            index: 80,
+            restored_as: Some(loaded),
+        });
+        let load = Load {
+            source,
+            plan: OBJECT,
+            cut,
+            entries: [(2, entry)].into(),
+        };
+        catalog.loads.insert(loaded, load);
+        catalog.metadata_index = 90;
+        check_golden(2, Level::SAFE_DEFAULTS, &catalog);
+    }
+
+    fn check_golden(version: u8, level: Level, catalog: &Catalog) {
+        let root = env!("CARGO_MANIFEST_DIR");
+        let path = format!("{root}/../tests/golden/backup-catalog.{version}");
+        if std::env::var_os("MILLRACE_WRITE_GOLDEN").is_some() && std::fs::read(&path).is_err() {
+            std::fs::write(&path, catalog.encode(level)).unwrap();
         }
         let mut stored = std::fs::read(path).unwrap();
-        assert_eq!(Catalog::decode(&stored).unwrap(), catalog);
+        assert_eq!(stored, catalog.encode(level));
+        assert_eq!(Catalog::decode(&stored).unwrap(), *catalog);
         stored[20] ^= 1;
         assert!(Catalog::decode(&stored).is_err());
     }

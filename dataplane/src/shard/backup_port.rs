@@ -30,6 +30,8 @@ pub(crate) struct BackupPort {
     /// In bytes per second, on top of the rate of the remote tiers.
     pub(crate) upload_rate: Cell<u64>,
     pub(crate) loads: RestoreLoads,
+    /// The names of the findings that `status` may still show.
+    pub(crate) reported: RefCell<BTreeSet<&'static str>>,
 }
 
 /// The last word from a coordinator.
@@ -59,6 +61,12 @@ pub(crate) struct RestoreLoads {
 
 pub(crate) fn backup_config(image: &MetadataImage) -> BackupConfig {
     BackupConfig::resolve(image.broker_configs.get(&None))
+}
+
+/// Whether a new leader of the partition must first load it from the backup.
+pub(crate) fn is_loading(image: &MetadataImage, key: PartitionKey) -> bool {
+    backup_config(image).restore_sequence.is_some()
+        || image.backup.unfinished_load(key.topic).is_some()
 }
 
 impl BackupPort {
@@ -96,8 +104,8 @@ impl RestoreLoads {
         key: PartitionKey,
         epoch: LeaderEpoch,
     ) -> bool {
-        if backup_config(image).restore_sequence.is_none() {
-            self.complete.borrow_mut().clear();
+        if !is_loading(image, key) {
+            self.complete.borrow_mut().remove(&key);
             return false;
         }
         if self.complete.borrow().get(&key) == Some(&epoch) {

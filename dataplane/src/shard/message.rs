@@ -123,6 +123,7 @@ impl Changed {
             | MetadataEvent::EndpointsChanged { .. }
             | MetadataEvent::ReplicaStateChanged { .. }
             | MetadataEvent::StoreClaimsChanged(_)
+            | MetadataEvent::BackupChanged(_)
             | MetadataEvent::DeletedTopicChanged { .. }
             | MetadataEvent::MirrorChanged { .. }
             | MetadataEvent::GroupConfigsChanged { .. } => return,

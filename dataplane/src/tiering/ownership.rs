@@ -12,11 +12,13 @@ use control_api::image::MetadataImage;
 use crate::io::Io;
 use crate::io::objects::{Cause, StoreError};
 use crate::log::remote::snapshot::{
-    OWNER, StoredClaim, claim_name, claims_directory, decode_owner, parse_sequence,
+    OWNER, StoredClaim, claim_name, claims_directory, decode_owner, encode_owner, parse_sequence,
 };
 use crate::shard::Shard;
 
 const METADATA_WAIT_MS_MAX: u64 = 5_000;
+const NO_OWNER: &str =
+    "the store has no object `owner`, so it is not the one that this cluster has used";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StoreState {
@@ -42,6 +44,45 @@ impl<I: Io> Ownership<I> {
 
     /// It fails for the store of another cluster, and for an empty one in the place of the right one, such as an unmounted directory.
     pub(super) async fn check(&self) -> Result<StoreState, StoreError> {
+        let state = self.read_state().await?;
+        self.shard.partitions.remote.store.note_success("check");
+        Ok(state)
+    }
+
+    /// Whether the backup may upload. Unlike tiering, it does so before the first claim.
+    pub(super) async fn allows_backup(&self) -> Result<bool, StoreError> {
+        let store = &self.shard.partitions.remote.store;
+        Ok(match self.check().await? {
+            StoreState::Owned(_) => true,
+            StoreState::Unknown => false,
+            StoreState::Unclaimed => {
+                let owner = store.find(OWNER.to_owned(), decode_owner).await?;
+                let absent = || store.report("check", Cause::NotFound.error(NO_OWNER));
+                owner.map(|_| true).ok_or_else(absent)?
+            }
+        })
+    }
+
+    /// Makes a store without the object `owner` this cluster's.
+    pub(super) async fn ensure_owner(&self, cluster: &str) -> Result<(), StoreError> {
+        let store = &self.shard.partitions.remote.store;
+        let owner = match store.find(OWNER.to_owned(), decode_owner).await? {
+            Some(owner) => owner,
+            None => {
+                // The store may have been unmounted since the caller's check.
+                self.check().await?;
+                (store.create(OWNER.to_owned(), encode_owner(cluster))).await?;
+                (store.get(OWNER.to_owned(), None, |it| decode_owner(&it))).await?
+            }
+        };
+        if owner != cluster {
+            let taken = format!("the object `owner` names another cluster, {owner}");
+            return Err(store.report("check", Cause::NotOwner.error(taken)));
+        }
+        Ok(())
+    }
+
+    async fn read_state(&self) -> Result<StoreState, StoreError> {
         let (shard, store) = (&self.shard, &self.shard.partitions.remote.store);
         let (cluster, before) = shard.with_image(|it| (it.cluster_id.clone(), it.store_claims));
         let names = store.list(claims_directory(&cluster)).await?;
@@ -109,9 +150,7 @@ impl<I: Io> Ownership<I> {
             Some(owner) if owner != cluster => Cause::NotOwner.error(format!(
                 "the store belongs to cluster {owner}; give each cluster a prefix or directory of its own"
             )),
-            None if self.shard.with_image(has_store) => Cause::NotFound.error(
-                "the store has no object `owner`, so it is not the one that this cluster has used",
-            ),
+            None if self.shard.with_image(has_store) => Cause::NotFound.error(NO_OWNER),
             Some(_) | None => return Ok(StoreState::Unclaimed),
         };
         Err(store.report("check", error))

@@ -42,9 +42,12 @@ impl<'a, I: Io> PartWriter<'a, I> {
         }
     }
 
-    /// Without a backup. The offsets are read after the image, so a group is not behind the records
-    /// that a restore brings back.
-    pub(super) async fn store_plain(&mut self) -> Result<SnapshotId> {
+    /// The offsets are read after the image, so a group is not behind the tiered records that a
+    /// restore brings back. `paused` is the catalog of a paused backup.
+    pub(super) async fn store_without_cut(
+        &mut self,
+        paused: Option<Arc<Catalog>>,
+    ) -> Result<SnapshotId> {
         let shard = self.shard;
         let token = (self.image.feature_level >= Level::BACKUP).then(|| shard.io.random_u64());
         if let Some(token) = token {
@@ -56,7 +59,7 @@ impl<'a, I: Io> PartWriter<'a, I> {
         if let Some(last) = self.store_pages_but_last(token, |_| ()).await? {
             self.store_page(last).await?;
         }
-        self.store_image(None).await
+        self.store_image(paused.map(|it| (it, None))).await
     }
 
     /// `token` names an export that has begun. Returns the last page, if there is any.
@@ -109,7 +112,7 @@ impl<'a, I: Io> PartWriter<'a, I> {
         let image = self.image.clone();
         let encode = move || {
             let parts = backup.map(|(catalog, page)| BackupParts {
-                catalog: catalog.encode(),
+                catalog: catalog.encode(image.feature_level),
                 last_page: page.map_or_else(Vec::new, |it| encode_page(image.feature_level, it)),
             });
             encode_first_part(&image, secret.as_ref(), salt.as_bytes(), parts.as_ref())

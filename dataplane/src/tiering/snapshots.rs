@@ -16,19 +16,17 @@ use futures::{TryStreamExt, stream};
 
 use super::backup::coordinator::{Coordinator, Retry, Round};
 use super::backup::decisions::Decisions;
-use super::backup::monitor;
+use super::backup::monitor::{self, Finding};
+use super::cleanup::{Cleanup, Kept};
 use super::conditional_writes;
 use super::garbage::Garbage;
 use super::ownership::{Ownership, StoreState};
 use super::snapshot_parts::PartWriter;
 use crate::io::Io;
-use crate::io::objects::{Cause, StoreError};
+use crate::io::objects::StoreError;
 use crate::log::remote::format::{Directory, Kind, Manifest};
-use crate::log::remote::snapshot::{
-    OWNER, SnapshotId, StoredClaim, claim_name, claims_directory, decode_owner, encode_owner,
-    parse_sequence, snapshots_directory,
-};
-use crate::messages::catalog::Catalog;
+use crate::log::remote::snapshot::{StoredClaim, claim_name};
+use crate::messages::catalog::{Catalog, CutId};
 use crate::shard::Shard;
 use crate::shard::backup_port::backup_config;
 use crate::task::log_limit::LogLimit;
@@ -44,9 +42,8 @@ const TURN_MS: u64 = 5_000;
 const COORDINATOR_SILENCE_MS: u64 = 10_000;
 /// How long a new claim may take to reach the broker's disk.
 const CLAIM_STORED_MS_MAX: u64 = 10_000;
-/// A restore can fall back to an earlier snapshot for as long as its objects stay, within these bounds.
-const SNAPSHOTS_KEPT_MIN: u64 = 3;
-const SNAPSHOTS_KEPT_MAX: u64 = 60;
+/// While an operator waits for a load or a deletion, no interval is longer.
+const REQUEST_INTERVAL_MS: u64 = 3_000;
 /// With a backup, old snapshots are deleted once in this many, which saves their listings.
 const SNAPSHOTS_PER_CLEANUP: u64 = 8;
 const CHECKS_IN_FLIGHT: usize = 16;
@@ -55,6 +52,7 @@ const BEHIND: &str = "this broker's metadata is behind, or is not on its disk";
 struct Writer<I: Io> {
     shard: Rc<Shard<I>>,
     ownership: Rc<Ownership<I>>,
+    cleanup: Rc<Cleanup<I>>,
     backup: Coordinator<I>,
     /// Its snapshot is stored, so a retry need not store another.
     prepared: Option<Prepared>,
@@ -63,13 +61,26 @@ struct Writer<I: Io> {
 
 struct Prepared {
     stored: StoredClaim,
-    backup: Option<(Round, Arc<Catalog>)>,
+    /// `None` if the backup is paused, or there is none.
+    round: Option<Round>,
+    catalog: Arc<Catalog>,
 }
 
 /// A backup stores a snapshot with each cut.
 fn interval_ms<I: Io>(shard: &Shard<I>) -> u64 {
     let backup_ms = shard.with_image(backup_config).interval_ms;
     backup_ms.unwrap_or(shard.settings.tiered_snapshot_interval)
+}
+
+/// The time from one snapshot to the next.
+fn pause_ms<I: Io>(shard: &Shard<I>) -> u64 {
+    let has_requests = shard.with_image(|image| image.backup.has_requests());
+    let limit_ms = if has_requests {
+        REQUEST_INTERVAL_MS
+    } else {
+        u64::MAX
+    };
+    interval_ms(shard).min(limit_ms)
 }
 
 /// Whether another broker is in a round of the backup. A fenced one cannot finish it.
@@ -92,6 +103,7 @@ pub(super) async fn run<I: Io>(
     let io = &shard.io;
     let mut writer = Writer {
         shard: shard.clone(),
+        cleanup: Cleanup::new(shard.clone(), ownership.clone()),
         ownership,
         backup: Coordinator::new(shard.clone(), garbage),
         prepared: None,
@@ -124,7 +136,11 @@ pub(super) async fn run<I: Io>(
         let interval_ms = interval_ms(&shard);
         let is_earlier = |it: &&BrokerRecord| it.id < shard.broker && !it.fenced;
         let turn = shard.with_image(|image| image.brokers.values().filter(is_earlier).count());
-        let due = since.after_ms(intervals * interval_ms + turn as u64 * TURN_MS);
+        let wait_ms = match intervals {
+            1 => pause_ms(&shard),
+            _ => intervals * interval_ms,
+        };
+        let due = since.after_ms(wait_ms + turn as u64 * TURN_MS);
         if io.now() < due || has_other_coordinator(&shard) {
             continue;
         }
@@ -136,6 +152,7 @@ pub(super) async fn run<I: Io>(
             since = if has_backup { started } else { io.now() };
             intervals = 1;
             backoff_ms = 0;
+            monitor::resolve(&shard, Finding::Failed).await;
             continue;
         };
         backoff_ms = match has_backup {
@@ -156,7 +173,7 @@ pub(super) async fn run<I: Io>(
                 "cannot store a metadata snapshot in the object store; retrying"
             );
             if has_backup && backoff_ms == BACKUP_BACKOFF_MS_MAX {
-                monitor::report_failure(&shard, &error).await;
+                monitor::report(&shard, Finding::Failed, &error).await;
             }
         }
     }
@@ -169,69 +186,39 @@ impl<I: Io> Writer<I> {
             StoreState::Owned(newest) => Some(newest),
             StoreState::Unclaimed => {
                 self.check_manifests().await?;
-                self.ensure_owner(&cluster).await?;
+                self.ownership.ensure_owner(&cluster).await?;
                 None
             }
             StoreState::Unknown => bail!(BEHIND),
         };
         let claim = (self.claim_after(newest.map_or(0, |it| it.claim.sequence))).await?;
+        let parent = newest.map(|it| it.snapshot);
+        self.backup.continue_from(parent).await?;
         let stored = self.store_claim(&cluster, claim, newest).await?;
         // Another broker may have been first with its own snapshot.
         let is_own = self.ownership.confirm(stored).await?;
         let prepared = self.prepared.take().filter(|_| is_own);
-        let has_backup = prepared.as_ref().is_some_and(|it| it.backup.is_some());
-        if !has_backup || claim.sequence % SNAPSHOTS_PER_CLEANUP == 0 {
-            self.clean_up(&cluster, claim).await?;
+        let is_round = prepared.as_ref().is_some_and(|it| it.round.is_some());
+        if let Some(Prepared { round, catalog, .. }) = prepared {
+            self.backup
+                .note_stored(stored.snapshot, round, catalog)
+                .await;
         }
-        match prepared.map(|it| it.backup) {
-            Some(Some((round, catalog))) => {
-                let catalog = Arc::unwrap_or_clone(catalog);
-                self.backup
-                    .note_stored(stored.snapshot, round, catalog)
-                    .await;
-            }
-            Some(None) => {
-                self.backup
-                    .note_stored_without_backup(stored.snapshot)
-                    .await
-            }
-            None => return Ok(()),
+        let kept = Kept {
+            newest: claim.sequence,
+            cut: self.backup.stored_cut(),
+        };
+        if is_round && claim.sequence % SNAPSHOTS_PER_CLEANUP == 0 {
+            self.cleanup.start(kept, interval_ms(&self.shard));
+        } else if is_own && !is_round {
+            self.cleanup.run(kept, interval_ms(&self.shard)).await?;
         }
-        if !std::mem::replace(&mut self.has_tested_store, true) {
+        if is_own && !std::mem::replace(&mut self.has_tested_store, true) {
             self.shard
                 .io
                 .spawn(conditional_writes::watch(self.shard.clone()));
         }
         Ok(())
-    }
-
-    async fn clean_up(&self, cluster: &str, claim: StoreClaim) -> Result<()> {
-        match self.ownership.check().await? {
-            StoreState::Owned(newest) if newest.claim.sequence >= claim.sequence => {}
-            _ => bail!(BEHIND),
-        }
-        let kept = self.shard.settings.tiered_delete_delay / interval_ms(&self.shard).max(1);
-        let kept = kept.clamp(SNAPSHOTS_KEPT_MIN, SNAPSHOTS_KEPT_MAX);
-        self.delete_before(cluster, (claim.sequence + 1).saturating_sub(kept))
-            .await?;
-        // A restore finds the cluster by this object.
-        Ok(self.ensure_owner(cluster).await?)
-    }
-
-    async fn ensure_owner(&self, cluster: &str) -> Result<(), StoreError> {
-        let store = &self.shard.partitions.remote.store;
-        let owner = match store.find(OWNER.to_owned(), decode_owner).await? {
-            Some(owner) => owner,
-            None => {
-                (store.create(OWNER.to_owned(), encode_owner(cluster))).await?;
-                (store.get(OWNER.to_owned(), None, |it| decode_owner(&it))).await?
-            }
-        };
-        let taken = format!("the object `owner` names another cluster, {owner}");
-        match owner == cluster {
-            true => Ok(()),
-            false => Err(store.report("check", Cause::NotOwner.error(taken))),
-        }
     }
 
     /// A store without claims is not taken if it lacks this cluster's records. Outdated metadata would replace its snapshots.
@@ -258,28 +245,32 @@ impl<I: Io> Writer<I> {
         claim: StoreClaim,
         newest: Option<StoredClaim>,
     ) -> Result<StoredClaim> {
-        let first_attempt = self.try_store_claim(cluster, claim, newest).await;
+        let first_attempt = self.try_store_claim(cluster, claim).await;
         let is_refused = first_attempt
             .as_ref()
             .is_err_and(|it| it.is::<StoreError>());
         let Some(newest) = newest.filter(|_| is_refused) else {
             return first_attempt;
         };
-        (self.delete_before(cluster, newest.snapshot.id.sequence)).await?;
-        self.try_store_claim(cluster, claim, Some(newest)).await
+        let kept = Kept {
+            newest: newest.snapshot.id.sequence,
+            cut: self.backup.stored_cut(),
+        };
+        self.cleanup.keep_only(kept, 1).await?;
+        self.try_store_claim(cluster, claim).await
     }
 
-    async fn try_store_claim(
-        &mut self,
-        cluster: &str,
-        claim: StoreClaim,
-        newest: Option<StoredClaim>,
-    ) -> Result<StoredClaim> {
+    async fn try_store_claim(&mut self, cluster: &str, claim: StoreClaim) -> Result<StoredClaim> {
         let prepared = match self.prepared.take().filter(|it| it.stored.claim == claim) {
             Some(prepared) => prepared,
-            None => self.prepare(claim, newest.map(|it| it.snapshot)).await?,
+            None => self.prepare(claim).await?,
         };
+        let is_round = prepared.round.is_some();
         let stored = self.prepared.insert(prepared).stored;
+        // A round takes long, and a claim in another store would make that one this cluster's.
+        if is_round {
+            ensure!(self.ownership.allows_backup().await?, BEHIND);
+        }
         let store = &self.shard.partitions.remote.store;
         store
             .create(claim_name(cluster, claim.sequence), stored.encode())
@@ -287,46 +278,52 @@ impl<I: Io> Writer<I> {
         Ok(stored)
     }
 
-    /// Stores a snapshot, and with a backup the records up to its cut.
-    async fn prepare(&mut self, claim: StoreClaim, parent: Option<SnapshotId>) -> Result<Prepared> {
+    /// Stores a snapshot, and with a backup the records up to its cut. A paused backup adds its
+    /// last catalog.
+    async fn prepare(&mut self, claim: StoreClaim) -> Result<Prepared> {
         let shard = &*self.shard;
         let mut round = None;
         if let Some(interval_ms) = shard.with_image(backup_config).interval_ms {
-            self.backup.continue_from(parent).await?;
             round = Some(self.backup.run_round(claim.sequence, interval_ms).await?);
         }
         let image = round.as_ref().map_or_else(|| shard.image(), Round::image);
         let taken_ms = round
             .as_ref()
             .map_or(shard.io.wall_clock_ms(), Round::taken_ms);
-        let mut parts = PartWriter::new(shard, claim, image, taken_ms);
+        let mut parts = PartWriter::new(shard, claim, image.clone(), taken_ms);
         let storing = async {
-            let Some(round) = round else {
-                return anyhow::Ok((parts.store_plain().await?, None));
+            let Some(round) = &round else {
+                let catalog = self.backup.paused_catalog(&image, claim.sequence).await?;
+                let paused = Some(catalog.clone()).filter(|it| it.cut != CutId::default());
+                return anyhow::Ok((parts.store_without_cut(paused).await?, catalog));
             };
             let mut decisions = Decisions::default();
             let inspect = |page: &_| round.note_decisions(page, &mut decisions);
             let last_page = parts
                 .store_pages_but_last(Some(round.token()), inspect)
                 .await?;
-            let catalog = Arc::new(self.backup.catalog(&round, &decisions));
+            let catalog = Arc::new(self.backup.catalog(round, &decisions));
             let snapshot = parts
                 .store_image(Some((catalog.clone(), last_page)))
                 .await?;
-            Ok((snapshot, Some((round, catalog))))
+            Ok((snapshot, catalog))
         };
         let result = storing.await;
         if result.is_err() {
             parts.discard().await;
         }
-        let (snapshot, backup) = result?;
+        let (snapshot, catalog) = result?;
         let stored = StoredClaim {
             claim,
             snapshot,
             interval_ms: interval_ms(shard),
             restored_ms: None,
         };
-        Ok(Prepared { stored, backup })
+        Ok(Prepared {
+            stored,
+            round,
+            catalog,
+        })
     }
 
     /// The current claim, which is renewed if the store has it. It is on this broker's disk, so restored controllers will know it.
@@ -337,7 +334,7 @@ impl<I: Io> Writer<I> {
             let renewal = ClaimRenewal {
                 after: stored_sequence,
                 token: io.random_u64(),
-                interval_ms: interval_ms(shard),
+                interval_ms: pause_ms(shard),
                 restore_window_ms: shard.settings.tiered_restore_window,
             };
             shard
@@ -351,19 +348,5 @@ impl<I: Io> Writer<I> {
             io.sleep_until(io.now().after_ms(REVIEW_MS / 5)).await;
         }
         Ok(current())
-    }
-
-    /// Deletes the claims and the snapshots with lower sequence numbers.
-    async fn delete_before(&self, cluster: &str, sequence: u64) -> Result<(), StoreError> {
-        let store = &self.shard.partitions.remote.store;
-        for directory in [claims_directory(cluster), snapshots_directory(cluster)] {
-            let mut names = store.list(directory.clone()).await?;
-            names.retain(|it| parse_sequence(it).is_some_and(|it| it < sequence));
-            if !names.is_empty() {
-                let old = names.iter().map(|name| format!("{directory}/{name}"));
-                store.delete(old.collect()).await?;
-            }
-        }
-        Ok(())
     }
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use control_api::image::MetadataImage;
-use control_api::tiering::RemoteLog;
+use control_api::tiering::{ObjectId, RemoteLog};
 
 use super::garbage::Garbage;
 use crate::io::objects::StoreError;
@@ -33,11 +33,12 @@ pub(super) struct Found {
     later: usize,
 }
 
-pub(super) async fn find_dead_objects<I: Io>(
+/// The objects that a manifest leads to, and itself.
+pub(super) async fn live_objects<I: Io>(
     tier: &RemoteTier<I>,
     directory: &Directory,
     remote: &RemoteLog,
-) -> Result<Found, StoreError> {
+) -> Result<BTreeSet<ObjectId>, StoreError> {
     let id = remote.manifest.id;
     let root = tier.load_manifest(directory, id).await?;
     let mut live = BTreeSet::from([id]);
@@ -47,6 +48,16 @@ pub(super) async fn find_dead_objects<I: Io>(
         let page = tier.load_manifest(directory, page.id).await?;
         live.extend(page.objects.iter().map(|it| it.id));
     }
+    Ok(live)
+}
+
+pub(super) async fn find_dead_objects<I: Io>(
+    tier: &RemoteTier<I>,
+    directory: &Directory,
+    remote: &RemoteLog,
+) -> Result<Found, StoreError> {
+    let id = remote.manifest.id;
+    let live = live_objects(tier, directory, remote).await?;
     let mut unlisted = live.clone();
     let (mut dead, mut later, mut pace) = (Vec::new(), 0, Pace::default());
     for name in tier.store.list(directory.name()).await? {

@@ -6,19 +6,22 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use config_tables::backup::{BackupConfig, INTERVAL_MS};
-use control_api::calls::FetchOffsets;
-use control_api::message::{ConfigResource, OffsetSelection};
+use control_api::backup::{BackupChange, BackupDeletion};
+use control_api::calls::{ChangeBackup, FetchOffsets};
+use control_api::ids::TopicId;
+use control_api::message::{ConfigResource, NewTopic, OffsetSelection};
 use dataplane::broker::restore::Snapshot;
 use dataplane::io::Io;
 use wire::ErrorCode;
 
 use super::bucket_restore::{replace_everything, take_snapshot_over};
 use super::by_id::Place;
-use super::checks::restored::{Restore, RestoredLog, Timeline};
+use super::checks::restored::{LastRecords, Restore, RestoredLog, Timeline};
 use super::checks::{backup_objects, tiers};
 use super::committed::{self, ask, call};
 use super::control::ControlPlane;
 use super::coverage::Effect;
+use super::kinds::Kind;
 use super::transactional::calls::GROUP;
 use super::workload::Work;
 use super::{Cluster, host};
@@ -32,9 +35,19 @@ const CONTROLLER_DELAY_MS_MAX: u64 = 80;
 const LINK_DELAY_MS_MAX: u64 = 40;
 /// Few cuts succeed between two faults, so one step in this many waits for one.
 const WAITS_ONE_IN: u64 = 4;
+/// One step in this many pauses the backup, and one in two resumes it.
+const PAUSES_ONE_IN: u64 = 16;
 const CUT_WAIT_MS_MAX: u64 = 3_000;
 /// Simulated time within which a healthy cluster completes a backup.
 const PATIENCE_MS: u64 = 120_000;
+/// Enough for a merge that follows an earlier one.
+const ADVANCING_CUTS: usize = 26;
+/// Topics that are not compacted have simpler upkeep, so fewer histories check them.
+const ADVANCES_ONE_IN: u64 = 4;
+/// Two cuts are never further apart while nothing is broken.
+const STALL_MS_MAX: u64 = 10_000;
+/// Clients work for this part of each second, so that their records are stored as pieces.
+const TRICKLE_MS: u64 = 60;
 
 pub(super) struct Backup {
     work: Rc<Work>,
@@ -44,11 +57,53 @@ pub(super) struct Backup {
     /// The metadata index of the last snapshot that was restored.
     restored_index: Option<u64>,
     restored_point_ms: i64,
+    last_records: LastRecords,
+    interval_ms: u64,
+    is_paused: bool,
 }
 
 pub fn set_interval(cluster: &Cluster, ms: u64) {
     let configs = [(INTERVAL_MS, &*ms.to_string())];
     cluster.set_configs(ConfigResource::Broker(None), &configs);
+}
+
+/// As `delete-backup` does.
+pub fn delete(cluster: &Cluster, deletion: BackupDeletion) {
+    call(cluster, ChangeBackup(BackupChange::Delete(deletion))).unwrap();
+}
+
+/// As `restore-topic` does, without waiting. Returns the partition of the new topic that gets this one.
+pub fn begin_load(cluster: &Cluster, source: &Place, name: &str) -> Place {
+    let partitions = cluster.control.borrow().image().topics[&source.id]
+        .partitions
+        .clone();
+    let topic = NewTopic {
+        name: name.to_owned(),
+        id: TopicId::random(|| cluster.clients.random_u64()),
+        partitions: partitions.len() as i32,
+        replication_factor: partitions.iter().map(|it| it.replicas.len()).min().unwrap() as i16,
+        assignment: Vec::new(),
+        configs: [("retention.ms".to_owned(), "-1".to_owned())].into(),
+    };
+    let place = Place {
+        id: topic.id,
+        topic: name.into(),
+        partition: source.partition,
+    };
+    let load = BackupChange::BeginLoad {
+        topic,
+        source: source.id,
+        partitions: None,
+    };
+    call(cluster, ChangeBackup(load)).unwrap();
+    place
+}
+
+/// Until the coordinator has carried out all deletions and loads.
+pub fn wait_for_requests(cluster: &Cluster) {
+    wait(cluster, "a load or a deletion does not end", || {
+        !cluster.control.borrow().image().backup.has_requests()
+    });
 }
 
 /// The latest recovery point in the metrics of the running brokers.
@@ -90,13 +145,17 @@ pub fn restore_copy(cluster: &Cluster) -> (Cluster, Snapshot) {
 
 impl Backup {
     pub(super) fn start(cluster: &Cluster, work: &Rc<Work>, has_transactions: bool) -> Backup {
-        set_interval(cluster, 1_000 << (cluster.draw(4) / 3));
+        let interval_ms = 1_000 << (cluster.draw(4) / 3);
+        set_interval(cluster, interval_ms);
         let mut backup = Backup {
             work: work.clone(),
             timeline: Rc::default(),
             reported_ms: 0,
             restored_index: None,
             restored_point_ms: 0,
+            last_records: LastRecords::default(),
+            interval_ms,
+            is_paused: false,
         };
         let io = cluster.clients.clone();
         let work = work.clone();
@@ -114,10 +173,42 @@ impl Backup {
         (0..CALM_CUTS).for_each(|_| backup.check_next_cut(cluster, CUT_WAIT_MS_MAX));
         narrow_links(cluster, None);
         cluster.control.borrow_mut().answers_after_ms = 0;
+        if backup.work.habits.kinds.has(Kind::Compaction) || cluster.draw(ADVANCES_ONE_IN) == 0 {
+            backup.check_advances(cluster);
+        }
         backup
     }
 
+    /// Nothing is broken, so each cut must be followed by another, whatever upkeep is due.
+    fn check_advances(&mut self, cluster: &Cluster) {
+        let bucket = cluster.bucket.as_ref().unwrap();
+        bucket.is_faulty.set(false);
+        let loses_one_in = std::mem::take(&mut cluster.control.borrow_mut().loses_one_in);
+        self.work.rest(true);
+        wait_for_recovery_point(cluster, cluster.clients.wall_clock_ms());
+        for _ in 0..ADVANCING_CUTS {
+            let before_ms = reported_ms(cluster);
+            let deadline = cluster.clients.now().after_ms(STALL_MS_MAX);
+            while reported_ms(cluster) <= before_ms {
+                let is_late = cluster.clients.now() >= deadline;
+                assert!(!is_late, "the backup stalls although nothing is broken");
+                self.work.rest(false);
+                cluster.pass(TRICKLE_MS);
+                self.work.rest(true);
+                cluster.pass(1_000 - TRICKLE_MS);
+            }
+        }
+        self.check_restore(cluster);
+        self.work.rest(false);
+        cluster.control.borrow_mut().loses_one_in = loses_one_in;
+        bucket.is_faulty.set(true);
+    }
+
     pub(super) fn step(&mut self, cluster: &Cluster) {
+        if cluster.draw(if self.is_paused { 2 } else { PAUSES_ONE_IN }) == 0 {
+            self.is_paused = !self.is_paused;
+            set_interval(cluster, if self.is_paused { 0 } else { self.interval_ms });
+        }
         let waits = cluster.draw(WAITS_ONE_IN) == 0;
         self.check_next_cut(cluster, if waits { CUT_WAIT_MS_MAX } else { 0 });
     }
@@ -140,6 +231,7 @@ impl Backup {
     /// The cluster is healthy and idle, so the backup must catch up.
     pub(super) fn finish(&mut self, cluster: &Cluster) {
         (cluster.brokers()).for_each(|id| cluster.simulation.skew_clock(&host(id), 0));
+        set_interval(cluster, self.interval_ms);
         wait_for_recovery_point(cluster, cluster.clients.wall_clock_ms());
         self.check_restore(cluster);
     }
@@ -164,10 +256,13 @@ impl Backup {
         );
         let now_ms = cluster.clients.wall_clock_ms();
         restore.check(&self.work, &self.timeline.borrow(), now_ms);
+        self.last_records.check(&restore);
         cluster.coverage.count(Effect::BackupRestored);
         if cluster.draw(6) == 0 {
             check_next_generation(&copy, &restore);
             cluster.coverage.count(Effect::BackupRestoredTwice);
+        } else if cluster.draw(8) == 0 {
+            check_topic_load(&mut copy, &restore);
         }
         tracing::debug!("the restore is checked");
     }
@@ -197,6 +292,31 @@ fn check_next_generation(restored: &Cluster, first: &Restore) {
         );
     }
     assert_eq!(position(&copy), first.position);
+}
+
+/// A topic that is loaded from the backup has the records of its source, or of a lost copy.
+fn check_topic_load(restored: &mut Cluster, restore: &Restore) {
+    let source = restored.pick(Vec::from_iter(restore.logs.keys().cloned()));
+    let Some(source) = source.filter(|_| restore.snapshot.backup().is_some()) else {
+        return;
+    };
+    wait_for_recovery_point(restored, restored.clients.wall_clock_ms());
+    let place = begin_load(restored, &source, "loaded");
+    restored.pass(restored.draw(2_000));
+    let loaded = load(restored).remove(&place).unwrap().committed;
+    wait_for_requests(restored);
+    let lost = restore.snapshot.partitions_with_lost_copies();
+    let original = &restore.logs[&source].committed;
+    let start = original.start.max(loaded.start);
+    assert!(
+        lost.contains(&(source.id, source.partition as u32))
+            || loaded.end == original.end
+                && loaded
+                    .records
+                    .range(start..)
+                    .eq(original.records.range(start..)),
+        "{source} has other records after a load"
+    );
 }
 
 /// Lets a restored cluster load its logs, with crashes and a faulty store, and reads them.

@@ -52,10 +52,11 @@ pub(super) fn take_snapshot_over(cluster: &Cluster) -> (Snapshot, Restored) {
                         cluster.control.borrow_mut().set_available(true);
                     }
                     let ends = snapshot.backup_ends();
-                    let restored = Restored::with_backup(
+                    let restored = Restored::new(
                         &snapshot.image,
                         &snapshot.offsets,
                         &ends,
+                        &snapshot.incomplete_partitions(),
                         restored_ms,
                     );
                     return (snapshot, restored.unwrap());

@@ -26,7 +26,7 @@ pub struct Committed {
 }
 
 /// `None` while the controllers have no majority.
-pub(super) fn call<C: Call>(cluster: &Cluster, call: C) -> Option<C::Reply> {
+pub fn call<C: Call>(cluster: &Cluster, call: C) -> Option<C::Reply> {
     let (request, decoder) = call.prepare();
     let response = cluster
         .control

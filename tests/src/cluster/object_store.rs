@@ -44,6 +44,8 @@ pub struct Bucket {
     pub unread: RefCell<BTreeSet<String>>,
     /// Every request takes seconds.
     pub is_slow: Cell<bool>,
+    /// A listing of the backup's directory takes longer than any round.
+    pub hangs_in_sweeps: Cell<bool>,
     pub down_until: Cell<Instant>,
     /// A put fails unless there are fewer objects.
     pub objects_max: Cell<usize>,
@@ -91,6 +93,7 @@ impl Bucket {
             is_faulty: Cell::new(false),
             unread: RefCell::default(),
             is_slow: Cell::new(false),
+            hangs_in_sweeps: Cell::new(false),
             down_until: Cell::default(),
             objects_max: Cell::new(usize::MAX),
             coverage: Coverage::default(),
@@ -219,6 +222,9 @@ impl ObjectStore for Connection {
     }
 
     fn list(&self, directory: String) -> StoreFuture<Vec<String>> {
+        if self.bucket.hangs_in_sweeps.get() && directory.ends_with("/backup") {
+            return Box::pin(std::future::pending());
+        }
         self.request(move |bucket| Ok(list(&bucket.objects.borrow(), &directory)))
     }
 

@@ -1,6 +1,7 @@
 //! Describes the administrative changes that a call asks for, without any secret.
 
 use super::{Change, NAME_CHARACTERS_MAX, shorten};
+use crate::backup::{BackupChange, BackupDeletion};
 use crate::calls::Request;
 use crate::frame::META_GROUP;
 use crate::ids::{BrokerId, TopicId};
@@ -88,6 +89,19 @@ pub fn changes<'a>(
         Request::RestoreTopic(restore) => {
             let details = format!("as={}", restore.new_name);
             one(Change::new("restore_topic", &restore.name, details))
+        }
+        Request::ChangeBackup(BackupChange::BeginLoad { topic, source, .. }) => {
+            let details = format!("as={} from=backup", topic.name);
+            one(Change::new("restore_topic", name(source), details))
+        }
+        Request::ChangeBackup(BackupChange::Delete(deletion)) => {
+            let details = match deletion {
+                BackupDeletion::Everything => String::new(),
+                BackupDeletion::LostCopies { topics, .. } => {
+                    format!("lost_topics={}", topics.len())
+                }
+            };
+            one(Change::new("delete_backup", ALL, details))
         }
         Request::ChangeStorage(StorageChange::AcknowledgeLosses { topic, .. }) => {
             let topic = topic.as_ref().map_or_else(|| ALL.to_owned(), name);

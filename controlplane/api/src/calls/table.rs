@@ -14,6 +14,7 @@ use super::{
     Call, DiskCheck, Handler, HeartbeatResponse, ProducerIdBlock, QuorumProgress, Registration,
     Reply, Results, TopicResults,
 };
+use crate::backup::BackupChange;
 use crate::balancing::{BalancerStatus, ShardReport};
 use crate::failures::FailureKind;
 use crate::frame::{META_GROUP as META, OFFSETS_GROUP as OFFSETS};
@@ -121,6 +122,9 @@ calls! {
     54 ReportFailure { broker: BrokerId, kind: FailureKind, text: String } -> (), META, Level::TIERING;
     /// The recent ones, by a phrase that names the kind and the broker.
     55 DescribeFailures -> BTreeMap<String, String>, META, Level::TIERING;
+    /// Withdraws the report that `ReportFailure` would make of the same fields.
+    70 ResolveFailure { broker: BrokerId, kind: FailureKind, text: String } -> (), META, Level::SAFE_DEFAULTS;
+    71 ChangeBackup(change: BackupChange) -> (), META, Level::SAFE_DEFAULTS;
     56 RenewStoreClaim(renewal: ClaimRenewal) -> (), META, Level::TIERING;
     /// Returns one result.
     57 RestoreTopic(restore: TopicRestore) -> TopicResults, META, Level::TIERING;

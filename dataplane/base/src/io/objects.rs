@@ -3,6 +3,7 @@
 mod buffers;
 pub mod client;
 mod large_file;
+mod mounted;
 mod transport;
 
 use std::ops::Range;
@@ -11,6 +12,11 @@ use std::sync::Arc;
 use futures::future::LocalBoxFuture;
 
 use super::Slice;
+
+/// The object that names the cluster which the store belongs to.
+pub const OWNER: &str = "owner";
+/// Where `millrace-broker check` writes. Every other directory is named after its cluster.
+pub const CHECK_DIRECTORY: &str = "millrace-check";
 
 /// Why a request failed. The text has no credentials.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

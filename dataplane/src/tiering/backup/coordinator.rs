@@ -1,31 +1,29 @@
 //! Runs the rounds of the backup: takes a cut, has every leader copy up to it, and yields the catalog.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use anyhow::{Result, bail, ensure};
-use config_tables::backup::RESTORE_SEQUENCE;
-use control_api::calls::AlterConfigs;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
-use control_api::message::{ConfigChange, ConfigOperation, ConfigResource};
+use control_api::level::Level;
 use control_api::share::PartitionId;
 use control_api::tiering::OffsetPage;
-use futures::future::{Either, join_all, select};
+use futures::future::{Either, select};
 
 use super::cut::{self, Cut};
 use super::decisions::Decisions;
-use super::lost::{is_lost, read_patiently};
+use super::monitor::{self, Finding};
 use super::sweep::Sweep;
-use super::{monitor, plan};
+use super::{parent, passes, plan, requests, retained};
 use crate::io::objects::StoreError;
 use crate::io::{Instant, Io};
-use crate::log::remote::snapshot::{SnapshotId, StoredImage};
-use crate::messages::backup::{BackupRequest, Copied, CopyRequest, CopyTask, Obstacle};
-use crate::messages::catalog::{Catalog, CutId, Entry};
+use crate::log::remote::snapshot::SnapshotId;
+use crate::messages::backup::{Copied, CopyTask, Obstacle};
+use crate::messages::catalog::{BackupNames, Catalog, CutId, Entry};
 use crate::shard::Shard;
-use crate::shard::backup_port::backup_config;
 use crate::task::pace::Pace;
 use crate::tiering::garbage::Garbage;
 
@@ -34,19 +32,17 @@ const HOLD_MS_MIN: u64 = 125;
 const HOLD_MS_MAX: u64 = 2_000;
 /// An unavailable partition holds the others up for this long. Then the cuts leave it behind.
 const PATIENCE_MS: u64 = 30_000;
-/// For a pass with its last uploads.
-const COPY_MS_MAX: u64 = 900_000;
 const ANNOUNCE_MS: u64 = 5_000;
-/// Keeps a request and its response within a frame.
-const CALL_BYTES_MAX: usize = 4 << 20;
 
 /// Its state is lost with its broker. A successor starts from the newest snapshot.
 pub(crate) struct Coordinator<I: Io> {
     shard: Rc<Shard<I>>,
     garbage: Rc<Garbage<I>>,
-    sweep: Sweep,
-    /// The snapshot that `working` continues.
+    sweep: Rc<Sweep<I>>,
+    /// The snapshot that `working` continues. `None` before the first claim.
     parent: Option<SnapshotId>,
+    /// The catalog of that snapshot, once it is known.
+    stored: Option<Arc<Catalog>>,
     /// The recovery point of that snapshot.
     recovery_point_ms: i64,
     /// Its cut is the parent's, and its entries have what was uploaded since.
@@ -95,10 +91,11 @@ impl Round {
 impl<I: Io> Coordinator<I> {
     pub(crate) fn new(shard: Rc<Shard<I>>, garbage: Rc<Garbage<I>>) -> Self {
         Coordinator {
+            sweep: Sweep::new(shard.clone(), garbage.clone()),
             shard,
             garbage,
-            sweep: Sweep::default(),
             parent: None,
+            stored: None,
             recovery_point_ms: 0,
             working: Catalog::default(),
             changes: BTreeMap::new(),
@@ -112,74 +109,94 @@ impl<I: Io> Coordinator<I> {
         &mut self,
         newest: Option<SnapshotId>,
     ) -> Result<(), StoreError> {
-        if newest == self.parent {
-            return Ok(());
+        if self.stored.is_none() || newest != self.parent {
+            let catalog = parent::read_catalog(&self.shard, newest).await?;
+            self.sweep.missing.take();
+            self.adopt(newest, Arc::new(catalog));
         }
-        let catalog = match newest {
-            Some(snapshot) => self.load(snapshot).await?,
-            None => Catalog::default(),
-        };
-        self.adopt(newest, catalog);
         Ok(())
     }
 
-    async fn load(&self, snapshot: SnapshotId) -> Result<Catalog, StoreError> {
-        let name = self
-            .shard
-            .with_image(|image| snapshot.part_name(&image.cluster_id, 0));
-        let store = &self.shard.partitions.remote.store;
-        let load = || {
-            store.get(name.clone(), None, |bytes| {
-                match StoredImage::decode(&bytes)?.backup {
-                    Some(parts) => Catalog::decode(&parts.catalog),
-                    None => Ok(Catalog::default()),
-                }
-            })
-        };
-        match read_patiently(&self.shard.io, load).await {
-            Err(error) if is_lost(&error) => {
-                tracing::error!(%error, "the catalog of the backup is lost; copying every partition again");
-                Ok(Catalog::default())
-            }
-            loaded => loaded,
-        }
+    /// The sequence number of the snapshot with the last cut, or 0.
+    pub(crate) fn stored_cut(&self) -> u64 {
+        self.stored.as_ref().map_or(0, |it| it.cut.sequence)
     }
 
-    fn adopt(&mut self, snapshot: Option<SnapshotId>, catalog: Catalog) {
+    fn adopt(&mut self, snapshot: Option<SnapshotId>, catalog: Arc<Catalog>) {
         self.parent = snapshot;
         self.recovery_point_ms = catalog.recovery_point_ms();
-        self.working = catalog;
+        self.working = Catalog::clone(&catalog);
+        self.stored = Some(catalog);
         self.changes.clear();
         self.stalled_since.clear();
+    }
+
+    async fn take_cut(&mut self, is_in_round: bool) -> Result<Cut> {
+        let brokers = cut::announce(&self.shard, self.recovery_point_ms, is_in_round).await;
+        let taken = cut::take(&self.shard, &brokers, self.hold_ms).await;
+        self.hold_ms = match taken {
+            Ok(_) => (self.hold_ms - self.hold_ms / 8).max(HOLD_MS_MIN),
+            Err(_) => (self.hold_ms * 2).min(HOLD_MS_MAX),
+        };
+        taken
+    }
+
+    /// Carries out the requests in the metadata, for the snapshot with this sequence number.
+    async fn follow_metadata(&mut self, image: &MetadataImage, sequence: u64) -> Result<()> {
+        let new_id = || self.shard.partitions.remote.new_id(sequence);
+        for key in retained::follow_metadata(&mut self.working, image, new_id) {
+            log_lost_copy(image, key);
+        }
+        if self.working.cut == CutId::default() {
+            self.recovery_point_ms = 0;
+            let partitions = &self.working.partitions;
+            self.changes.retain(|key, _| partitions.contains_key(key));
+        }
+        Ok(requests::store_plans(&self.shard, &self.working, sequence).await?)
+    }
+
+    /// For a snapshot without a cut. Its cut is the default if there is no backup.
+    pub(crate) async fn paused_catalog(
+        &mut self,
+        image: &MetadataImage,
+        sequence: u64,
+    ) -> Result<Arc<Catalog>> {
+        // The uploads of a round that failed before the pause belong to no cut.
+        self.adopt(self.parent, self.stored.clone().unwrap_or_default());
+        self.follow_metadata(image, sequence).await?;
+        Ok(Arc::new(self.working.clone()))
     }
 
     /// After an error, the next call keeps what was uploaded.
     pub(crate) async fn run_round(&mut self, sequence: u64, interval_ms: u64) -> Result<Round> {
         let shard = self.shard.clone();
         let started = shard.io.now();
-        let brokers = cut::announce(&shard, self.recovery_point_ms, true).await;
-        let taken = cut::take(&shard, &brokers, self.hold_ms).await;
-        self.hold_ms = match taken {
-            Ok(_) => (self.hold_ms - self.hold_ms / 8).max(HOLD_MS_MIN),
-            Err(_) => (self.hold_ms * 2).min(HOLD_MS_MAX),
-        };
         let mut round = Round {
-            cut: taken?,
+            cut: self.take_cut(true).await?,
             sequence,
             behind: BTreeMap::new(),
         };
+        self.follow_metadata(&round.cut.image, sequence).await?;
         self.follow_topics(&round.cut.image).await;
+        self.copy_missing_again(&round.cut.image).await;
+        let was_paused = self.parent.map(|it| it.id.sequence) > Some(self.working.cut.sequence);
         let mut is_first_pass = true;
         loop {
             let tasks = self.plan_tasks(&mut round, is_first_pass).await;
-            let has_advanced = self.copy(&mut round, tasks, interval_ms).await?;
+            let advanced = self.copy(&mut round, tasks, interval_ms).await;
             is_first_pass = false;
             round
                 .behind
                 .retain(|key, _| !self.has_reached(&round.cut, key));
             self.stalled_since
                 .retain(|key, _| round.behind.contains_key(key));
-            let is_copying = has_advanced && round.behind.values().any(may_advance);
+            let is_copying = !advanced.is_empty() && round.behind.values().any(may_advance);
+            let is_catching_up = (self.recovery_point_ms == 0 || was_paused)
+                && advanced.iter().any(|key| round.behind.contains_key(key));
+            if is_catching_up && round.cut.image.feature_level >= Level::SAFE_DEFAULTS {
+                let text = format!("{} partitions are being copied", round.behind.len());
+                monitor::report(&shard, Finding::CatchingUp, &text).await;
+            }
             // The first copy of a large cluster is stored in steps, so that a restart keeps it.
             let is_step_over =
                 self.recovery_point_ms == 0 && shard.io.now() >= started.after_ms(interval_ms);
@@ -271,7 +288,9 @@ impl<I: Io> Coordinator<I> {
         for (key, entry) in &self.working.partitions {
             pace.step().await;
             let sample = cut.samples.get(key);
-            if is_first_pass && !sample.is_some_and(|it| plan::has_reached(entry, it)) {
+            // Until it serves, it has no records that the plan of its load lacks.
+            let is_loading = !entry.has_records() && self.working.loads.contains_key(&key.0);
+            if is_first_pass && !sample.map_or(is_loading, |it| plan::has_reached(entry, it)) {
                 round.behind.insert(*key, None);
             }
             let record = cut
@@ -285,42 +304,28 @@ impl<I: Io> Coordinator<I> {
             let is_wanted = round.behind.get(key).is_some_and(may_advance)
                 || is_first_pass && plan::needs_upkeep(entry, sample, round.sequence, cut.taken_ms);
             if is_wanted {
-                let is_overdue = cut.taken_ms.abs_diff(entry.as_of.taken_ms) > window_ms;
+                let is_overdue = cut.image.feature_level < Level::SAFE_DEFAULTS
+                    && cut.taken_ms.abs_diff(entry.as_of.taken_ms) > window_ms;
                 tasks.entry(leader).or_default().push(CopyTask {
                     entry: entry.clone(),
                     sample: sample.clone(),
-                    accepts_total_loss: is_overdue || was_rewound(&cut.image, *key, entry),
+                    accepts_loss: is_overdue || was_rewound(&cut.image, *key, entry),
                 });
             }
         }
         tasks
     }
 
-    /// Runs one pass on every leader. Returns whether any copy has grown.
+    /// Runs one pass on every leader. Returns the partitions whose copies have advanced.
     async fn copy(
         &mut self,
         round: &mut Round,
         tasks: BTreeMap<BrokerId, Vec<CopyTask>>,
         interval_ms: u64,
-    ) -> Result<bool> {
-        let shard = &*self.shard;
-        let sequence = round.sequence;
-        let passes = tasks.into_iter().map(async |(broker, mut tasks)| {
-            let mut copied = Vec::new();
-            while !tasks.is_empty() {
-                let request = BackupRequest::Copy(CopyRequest {
-                    sequence,
-                    interval_ms,
-                    tasks: take_call(&mut tasks),
-                });
-                let deadline = shard.io.now().after_ms(COPY_MS_MAX);
-                match cut::ask(shard, broker, &request, deadline).await {
-                    Ok(response) => copied.extend(response.copied),
-                    Err(error) => tracing::debug!(%error, "a broker has not copied its records"),
-                }
-            }
-            copied
-        });
+    ) -> Vec<PartitionId> {
+        let shard = self.shard.clone();
+        let recovery_point_ms = self.recovery_point_ms;
+        let passes = pin!(passes::run(&shard, tasks, round.sequence, interval_ms));
         // Other brokers take over if they hear nothing.
         let announcing = async {
             loop {
@@ -328,30 +333,44 @@ impl<I: Io> Coordinator<I> {
                     .io
                     .sleep_until(shard.io.now().after_ms(ANNOUNCE_MS))
                     .await;
-                cut::announce(shard, self.recovery_point_ms, true).await;
+                cut::announce(&shard, recovery_point_ms, true).await;
             }
         };
-        let results: Vec<Vec<Copied>> = match select(join_all(passes), Box::pin(announcing)).await {
+        let results: Vec<Copied> = match select(passes, Box::pin(announcing)).await {
             Either::Left((results, _)) => results,
             Either::Right(((), _)) => Vec::new(),
         };
-        let mut has_advanced = false;
-        for copied in results.into_iter().flatten() {
-            let Some(entry) = self.working.partitions.get_mut(&copied.partition) else {
+        let image = &round.cut.image;
+        let mut advanced = Vec::new();
+        for mut copied in results {
+            let key = copied.partition;
+            // Below that level a catalog has no lost copies, so the partition stays behind.
+            if copied.obstacle == Some(Obstacle::Loss)
+                && image.feature_level >= Level::SAFE_DEFAULTS
+            {
+                if retained::keep_lost(&mut self.working, key) {
+                    log_lost_copy(image, key);
+                }
+                copied.entry = Entry::default();
+                copied.obstacle = None;
+            }
+            let Some(entry) = self.working.partitions.get_mut(&key) else {
                 continue;
             };
             let base_end = |it: &Entry| it.copy.base.map(|base| base.manifest.all.end);
-            has_advanced |= copied.entry.copy.end != entry.copy.end
-                || base_end(&copied.entry) > base_end(entry);
+            if copied.entry.copy.end != entry.copy.end || base_end(&copied.entry) > base_end(entry)
+            {
+                advanced.push(key);
+            }
             let stored = std::mem::replace(entry, copied.entry);
-            let change = self.changes.entry(copied.partition).or_insert(Change {
+            let change = self.changes.entry(key).or_insert(Change {
                 stored,
                 replaced: Vec::new(),
             });
             change.replaced.extend(copied.garbage);
-            round.behind.insert(copied.partition, copied.obstacle);
+            round.behind.insert(key, copied.obstacle);
         }
-        Ok(has_advanced)
+        advanced
     }
 
     /// `decisions` are those of all pages.
@@ -374,92 +393,112 @@ impl<I: Io> Coordinator<I> {
         catalog
     }
 
-    /// The store has this snapshot as its newest.
+    /// The store has this snapshot as its newest. Without a round, the backup is paused or off.
     pub(crate) async fn note_stored(
         &mut self,
         snapshot: SnapshotId,
-        round: Round,
-        catalog: Catalog,
+        round: Option<Round>,
+        catalog: Arc<Catalog>,
     ) {
-        let changes = std::mem::take(&mut self.changes).into_values();
-        self.garbage
-            .add(changes.flat_map(|it| it.replaced).collect());
-        self.adopt(Some(snapshot), catalog);
-        cut::announce(&self.shard, self.recovery_point_ms, false).await;
+        self.discard_replaced(&catalog);
+        self.adopt(Some(snapshot), catalog.clone());
+        self.sweep
+            .note_stored(catalog.clone(), snapshot.id.sequence);
+        let shard = self.shard.clone();
+        if round.is_some() {
+            cut::announce(&shard, self.recovery_point_ms, false).await;
+        }
+        requests::report(&shard, &catalog, snapshot.id.sequence).await;
+        let Some(round) = round else {
+            return self.review_paused().await;
+        };
+        if self.recovery_point_ms > 0 {
+            monitor::resolve(&shard, Finding::CatchingUp).await;
+        }
         if let Some((key, obstacle)) = round.behind.first_key_value() {
             let first = monitor::describe(&round.cut.image, *key, obstacle.as_ref());
             let count = round.behind.len();
-            let text = format!("{count} partitions are behind the last cut; {first}");
-            monitor::report(&self.shard, &text).await;
-        }
-        self.end_restore().await;
-        let sweep = &mut self.sweep;
-        sweep
-            .run_if_due(&self.shard, &self.garbage, &self.working, round.sequence)
+            self.report_incomplete(&format!(
+                "{count} partitions are behind the last cut; {first}"
+            ))
             .await;
-        for key in std::mem::take(&mut self.sweep.incomplete) {
-            self.copy_again(&round.cut.image, key).await;
+        } else {
+            monitor::resolve(&shard, Finding::Incomplete).await;
         }
+        requests::finish_restore(&shard, &catalog).await;
+        requests::finish_loads(&shard, &round.cut).await;
     }
 
-    /// For a partition whose objects are not all in the store. One that is behind keeps the rest.
-    async fn copy_again(&mut self, image: &MetadataImage, key: PartitionId) {
-        let entry = self.working.partitions.get_mut(&key);
-        let Some(entry) = entry.filter(|it| it.as_of == self.working.cut) else {
-            return;
-        };
-        let change = Change {
-            stored: std::mem::take(entry),
-            replaced: Vec::new(),
-        };
-        self.changes.insert(key, change);
-        let name = image.topics.get(&key.0).map_or("", |it| &it.name);
-        let text = format!(
-            "the store lacks an object of {name}-{}; copying it again",
-            key.1
-        );
-        monitor::report(&self.shard, &text).await;
-    }
-
-    /// The store's newest snapshot has no backup, so the objects of an earlier one are dead.
-    pub(crate) async fn note_stored_without_backup(&mut self, snapshot: SnapshotId) {
-        self.adopt(Some(snapshot), Catalog::default());
-        let sequence = snapshot.id.sequence;
-        (self.sweep)
-            .run_if_due(&self.shard, &self.garbage, &self.working, sequence)
-            .await;
-    }
-
-    /// A partition that has reached a later cut has been loaded. Until a follower has it too, the
-    /// next leader may have to load it again.
-    async fn end_restore(&self) {
-        let Some(sequence) = self.shard.with_image(backup_config).restore_sequence else {
-            return;
-        };
+    async fn review_paused(&mut self) {
         let image = self.shard.image();
-        let is_safe = |((topic, number), entry): (&PartitionId, &Entry)| {
-            let topic = image.topics.get(topic);
-            let record = topic.and_then(|it| it.partitions.get(*number as usize));
-            entry.as_of.sequence > sequence
-                && record.is_none_or(|it| it.in_sync.len() >= it.replicas.len().min(2))
-        };
-        if !self.working.partitions.iter().all(is_safe) {
-            return;
+        if let Some((key, _)) = self.sweep.missing.take().first() {
+            let name = monitor::partition_name(&image, *key);
+            self.report_incomplete(&format!("the store lacks an object of {name}"))
+                .await;
         }
-        let change = ConfigChange {
-            resource: ConfigResource::Broker(None),
-            operations: vec![ConfigOperation::Delete(RESTORE_SEQUENCE.to_owned())],
-            replace_all: false,
-        };
-        let call = AlterConfigs {
-            changes: vec![change],
-            validate_only: false,
-        };
-        // The next round repeats a call that fails.
-        if let [Ok(())] = self.shard.peers.call_controller_batch(call).await[..] {
-            tracing::info!("every partition is loaded from the backup");
+        // The next snapshot repeats a cut that fails.
+        if !self.working.loads.is_empty()
+            && let Ok(cut) = self.take_cut(false).await
+        {
+            requests::finish_loads(&self.shard, &cut).await;
         }
     }
+
+    async fn report_incomplete(&self, reason: &str) {
+        tracing::warn!(reason, "the backup is incomplete");
+        monitor::report(&self.shard, Finding::Incomplete, reason).await;
+    }
+
+    /// In a directory that a retained copy shares, only the sweep can tell what is dead.
+    fn discard_replaced(&mut self, catalog: &Catalog) {
+        let names = (self.shard).with_image(|image| BackupNames::new(&image.cluster_id));
+        let retained = catalog.retained_copies();
+        let shared = retained.filter_map(|(number, it)| Some(names.base(&it.base?, number).name()));
+        let shared = BTreeSet::from_iter(shared);
+        let is_dead = |name: &String| {
+            name.rsplit_once('/')
+                .is_some_and(|it| !shared.contains(it.0))
+        };
+        let changes = std::mem::take(&mut self.changes).into_values();
+        let replaced = changes.flat_map(|it| it.replaced);
+        self.garbage.add(replaced.filter(is_dead).collect());
+    }
+
+    /// For the partitions whose objects are not all in the store. One that is behind keeps the rest.
+    async fn copy_missing_again(&mut self, image: &MetadataImage) {
+        let mut last = None;
+        for (key, object) in self.sweep.missing.take() {
+            let needs_it = |entry: &Entry| {
+                let mut objects = entry.copies().flat_map(|it| it.objects(key.1));
+                objects.any(|it| it == object)
+            };
+            let entry = self.working.partitions.get_mut(&key);
+            let Some(entry) = entry.filter(|it| it.as_of == self.working.cut && needs_it(it))
+            else {
+                continue;
+            };
+            let stored = std::mem::take(entry);
+            self.changes.entry(key).or_insert(Change {
+                stored,
+                replaced: Vec::new(),
+            });
+            last = Some(key);
+        }
+        if let Some(key) = last {
+            let name = monitor::partition_name(image, key);
+            self.report_incomplete(&format!(
+                "the store lacks an object of {name}; copying it again"
+            ))
+            .await;
+        }
+    }
+}
+
+fn log_lost_copy(image: &MetadataImage, key: PartitionId) {
+    tracing::error!(
+        partition = monitor::partition_name(image, key),
+        "the leader has lost records; the backup keeps its earlier copy for `millrace restore-topic`"
+    );
 }
 
 /// Whether `mirror reverse` has truncated the log since the copy last grew.
@@ -467,18 +506,6 @@ fn was_rewound(image: &MetadataImage, (topic, number): PartitionId, entry: &Entr
     let mirrored = image.mirrors.topics.get(&topic);
     let rewind = mirrored.and_then(|it| it.rewind(number));
     rewind.is_some_and(|it| Some(it.epoch.0) > entry.copy.last_epoch)
-}
-
-/// Removes as many tasks as one call holds, and at least one.
-fn take_call(tasks: &mut Vec<CopyTask>) -> Vec<CopyTask> {
-    let mut bytes = 0;
-    let fitting = tasks.iter().rev().take_while(|task| {
-        let pieces = task.entry.copies().map(|it| size_of_val(&it.pieces[..]));
-        bytes += size_of::<CopyTask>() + size_of_val(&task.sample.open[..]) + pieces.sum::<usize>();
-        bytes <= CALL_BYTES_MAX
-    });
-    let count = fitting.count().max(1);
-    tasks.split_off(tasks.len().saturating_sub(count))
 }
 
 /// Whether another pass may bring a partition nearer to the same cut.

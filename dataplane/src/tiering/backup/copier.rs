@@ -17,7 +17,7 @@ use crate::io::{Instant, Io};
 use crate::log::remote::editor::ManifestEditor;
 use crate::log::remote::expiry::Expiry;
 use crate::log::remote::source::BatchSource;
-use crate::log::remote::upload::{UploadError, upload};
+use crate::log::remote::upload::{UploadError, upload_until};
 use crate::log::{Level, Offset, ReadError};
 use crate::messages::backup::{Copied, CopyRequest, CopyTask, Obstacle, Sample};
 use crate::messages::catalog::{BackupNames, Entry, GENERATION_RANDOM_BITS, LogCopy};
@@ -48,15 +48,23 @@ struct Pass<'a, I: Io> {
     upkeep_deadline: Instant,
 }
 
-/// One partition in a pass.
+/// A pass extends every copy before it rewrites any.
+#[derive(Clone, Copy)]
+enum Step {
+    Extend,
+    Rewrite,
+}
+
+/// One partition in one step of a pass.
 struct Copier<'a, I: Io> {
     pass: &'a Pass<'a, I>,
+    step: Step,
     partition: &'a Partition<I>,
     source: BatchSource<'a, I>,
     sample: &'a Sample,
     /// The backup has an intact copy of the offsets below this one.
     copied_end: i64,
-    garbage: Vec<String>,
+    garbage: &'a mut Vec<String>,
 }
 
 impl From<ReadError> for Obstacle {
@@ -90,11 +98,10 @@ pub(super) async fn copy<I: Io>(shard: &Shard<I>, request: &CopyRequest) -> Vec<
         started,
         upkeep_deadline: started.after_ms((request.interval_ms / 2).min(PASS_MS)),
     };
-    let own = request
-        .tasks
-        .iter()
-        .filter_map(|task| Some((task, pass.led(&task.sample)?)));
-    let own = Vec::from_iter(own);
+    let own = request.tasks.iter();
+    let mut own = Vec::from_iter(own.filter_map(|task| Some((task, led(shard, &task.sample)?))));
+    // New records go first.
+    own.sort_by_key(|(task, _)| plan::has_reached(&task.entry, &task.sample));
     let pending = |(task, partition): &(&CopyTask, Rc<Partition<I>>)| {
         partition
             .log()
@@ -104,49 +111,66 @@ pub(super) async fn copy<I: Io>(shard: &Shard<I>, request: &CopyRequest) -> Vec<
     let rate = own.iter().map(pending).sum::<u64>() * 2_000 / request.interval_ms.max(1);
     shard.backup.upload_rate.update(|it| it.max(rate));
 
-    let results = stream::iter(own).map(async |(task, partition)| {
-        give_way().await;
-        (task, pass.copy_partition(task, &partition).await)
+    let extending = stream::iter(own).map(async |(task, partition)| {
+        let copied = pass.run(Step::Extend, task, &partition, task.unchanged(None));
+        (task, copied.await, partition)
     });
-    let results: Vec<_> = results
-        .buffer_unordered(PARTITIONS_IN_FLIGHT)
-        .collect()
-        .await;
+    let extending = extending.buffer_unordered(PARTITIONS_IN_FLIGHT);
+    let extended: Vec<_> = extending.collect().await;
+    let rewriting = stream::iter(extended).map(async |(task, copied, partition)| {
+        let is_due = copied.obstacle.is_none()
+            && (task.sample.cleaned.is_some() || copied.entry.rewrite.is_some())
+            && plan::has_reached(&copied.entry, &task.sample)
+            && pass.has_time_for_upkeep();
+        if !is_due {
+            return (task, copied);
+        }
+        (
+            task,
+            pass.run(Step::Rewrite, task, &partition, copied).await,
+        )
+    });
+    let rewriting = rewriting.buffer_unordered(PARTITIONS_IN_FLIGHT);
+    let results: Vec<_> = rewriting.collect().await;
     pass.shared.flush().await;
     let checked = results.into_iter().map(|(task, copied)| {
         let mut pieces = copied.entry.copies().flat_map(|it| &it.pieces);
         let is_lost = pieces.any(|it| pass.shared.is_lost(it));
         drop(pieces);
         match pass.shared.failure().filter(|_| is_lost) {
-            Some(error) => unchanged(task, Some(error.into())),
+            Some(error) => task.unchanged(Some(error.into())),
             None => copied,
         }
     });
     checked.collect()
 }
 
-fn unchanged(task: &CopyTask, obstacle: Option<Obstacle>) -> Copied {
-    Copied {
-        partition: task.sample.partition,
-        entry: task.entry.clone(),
-        garbage: Vec::new(),
-        obstacle,
-    }
+/// The partition, if this shard leads it in the epoch of the sample. Its log has only grown then.
+pub(super) fn led<I: Io>(shard: &Shard<I>, sample: &Sample) -> Option<Rc<Partition<I>>> {
+    let partition = shard.open_partition(key_of(sample.partition))?;
+    (partition.leads() && partition.leader_epoch() == sample.leader_epoch).then_some(partition)
 }
 
 impl<I: Io> Pass<'_, I> {
-    /// The partition, if this shard leads it in the epoch of the sample. Its log has only grown then.
-    fn led(&self, sample: &Sample) -> Option<Rc<Partition<I>>> {
-        let partition = self.shard.open_partition(key_of(sample.partition))?;
-        (partition.leads() && partition.leader_epoch() == sample.leader_epoch).then_some(partition)
+    fn has_time_for_upkeep(&self) -> bool {
+        self.shard.io.now() < self.upkeep_deadline
     }
 
-    async fn copy_partition(&self, task: &CopyTask, partition: &Partition<I>) -> Copied {
+    /// `copied` is the result of the partition's previous step.
+    async fn run(
+        &self,
+        step: Step,
+        task: &CopyTask,
+        partition: &Partition<I>,
+        mut copied: Copied,
+    ) -> Copied {
+        give_way().await;
         if let Some(error) = self.shared.failure() {
-            return unchanged(task, Some(error.into()));
+            copied.obstacle = Some(error.into());
+            return copied;
         }
         if self.shard.io.now() >= self.started.after_ms(PASS_MS) {
-            return unchanged(task, None);
+            return copied;
         }
         let _pin = partition.mobility().pin();
         // A slow read could otherwise copy a value, and arrive after its tombstone has expired.
@@ -154,32 +178,30 @@ impl<I: Io> Pass<'_, I> {
         let is_sole = is_sole_replica(self.shard, key_of(task.sample.partition));
         let mut copier = Copier {
             pass: self,
+            step,
             partition,
             source: BatchSource::new(partition.log(), is_sole),
             sample: &task.sample,
-            copied_end: 0,
-            garbage: Vec::new(),
+            copied_end: task.entry.copy.end,
+            garbage: &mut copied.garbage,
         };
-        let mut entry = task.entry.clone();
-        let obstacle = Box::pin(copier.run(&mut entry, task.accepts_total_loss))
-            .await
-            .err();
+        let entry = &mut copied.entry;
+        let result = match step {
+            Step::Extend => Box::pin(copier.run(entry, task.accepts_loss)).await,
+            Step::Rewrite => Box::pin(copier.rewrite(entry)).await,
+        };
         let gaps = &self.shard.partitions.remote.store.metrics.gaps;
         gaps.inc_by(copier.source.take_skipped_ranges());
-        if self.led(&task.sample).is_none() {
-            return unchanged(task, Some(Obstacle::Outdated));
+        if led(self.shard, &task.sample).is_none() {
+            return task.unchanged(Some(Obstacle::Outdated));
         }
-        Copied {
-            partition: task.sample.partition,
-            entry,
-            garbage: copier.garbage,
-            obstacle,
-        }
+        copied.obstacle = result.err();
+        copied
     }
 }
 
 impl<I: Io> Copier<'_, I> {
-    async fn run(&mut self, entry: &mut Entry, accepts_total_loss: bool) -> Result<(), Obstacle> {
+    async fn run(&mut self, entry: &mut Entry, accepts_loss: bool) -> Result<(), Obstacle> {
         let sample = self.sample;
         let io = &self.pass.shard.io;
         let committed = self
@@ -189,13 +211,12 @@ impl<I: Io> Copier<'_, I> {
         select::until(io, self.pass.started.after_ms(COMMIT_WAIT_MS), committed).await;
         // A new leader's high watermark may be below the end of the copy.
         let end = sample.end.min(self.partition.high_watermark().0);
-        if let Some(kept) = self.divergence(&entry.copy) {
-            // Nothing of the copy would stay. That of a tiered log starts at its remote end.
-            if kept <= sample.start && !accepts_total_loss {
-                return Err(Obstacle::TotalLoss);
+        if self.has_diverged(entry).await? {
+            if !accepts_loss {
+                return Err(Obstacle::Loss);
             }
-            tracing::error!(
-                partition = %self.partition.identity(), from = kept, to = entry.copy.end,
+            tracing::warn!(
+                partition = %self.partition.identity(), end = entry.copy.end,
                 "the leader lacks records that the backup has; the backup gives them up"
             );
             self.begin_again(entry);
@@ -219,21 +240,36 @@ impl<I: Io> Copier<'_, I> {
         if end < sample.end {
             return Err(Obstacle::Uncommitted);
         }
-        if self.has_time_for_upkeep() {
-            self.rewrite(entry).await?;
-        }
         Ok(())
     }
 
-    /// The offset from which the log differs from the copy, if it does.
-    fn divergence(&self, copy: &LogCopy) -> Option<i64> {
+    /// Whether the partition lacks the last batch of the copy, unless that has expired.
+    async fn has_diverged(&self, entry: &Entry) -> Result<bool, StoreError> {
         let log = self.partition.log();
-        let last = Offset(copy.end - 1);
-        let epoch = copy.last_epoch.filter(|_| copy.end > self.sample.start)?;
-        let agrees = copy.end <= self.sample.end
-            && (last < log.log_start() || log.epoch_at(last).is_some_and(|it| it.0 == epoch));
-        let kept = self.partition.offsets().epoch_end(epoch).end_offset;
-        (!agrees).then_some(kept.max(self.sample.start).min(self.sample.end))
+        let last = Offset(entry.copy.end - 1);
+        let Some(epoch) = entry.copy.last_epoch.filter(|_| entry.has_records()) else {
+            return Ok(false);
+        };
+        if last.0 >= self.sample.end {
+            return Ok(true);
+        }
+        if last >= log.log_start() {
+            return Ok(log.epoch_at(last).is_none_or(|it| it.0 != epoch));
+        }
+        // Since the loss, other records may have got these offsets and moved to the remote tier.
+        let tiering = self.partition.tiering();
+        let remote = tiering.remote().zip(tiering.directory());
+        let remote =
+            remote.filter(|(it, _)| last.0 >= it.start && epoch != self.sample.leader_epoch);
+        let Some((remote, directory)) = remote else {
+            return Ok(false);
+        };
+        let tier = &self.pass.shard.partitions.remote;
+        let load = || tier.load_manifest(&directory, remote.manifest.id);
+        match read_patiently(&self.pass.shard.io, load).await {
+            Err(error) if is_lost(&error) => Ok(true),
+            loaded => Ok(loaded?.epochs.at(last).is_some_and(|it| it.0 != epoch)),
+        }
     }
 
     fn begin_again(&self, entry: &mut Entry) {
@@ -271,10 +307,6 @@ impl<I: Io> Copier<'_, I> {
         ranges.iter().any(overlaps)
     }
 
-    fn has_time_for_upkeep(&self) -> bool {
-        self.pass.shard.io.now() < self.pass.upkeep_deadline
-    }
-
     fn bytes_between(&self, from: i64, to: i64) -> u64 {
         let log = self.partition.log();
         log.bytes_from(Offset(from))
@@ -299,16 +331,32 @@ impl<I: Io> Copier<'_, I> {
             };
         }
         let end = end.max(copy.end);
-        let is_mergeable = |index: &usize| {
-            let from = plan::start_of_piece(copy, *index, start);
+        let result = self.extend_with_upkeep(copy, end).await;
+        // Batches that cannot be read again must not hold back the new ones.
+        let is_refused = matches!(result, Err(Obstacle::Outdated | Obstacle::Read(_)));
+        if !is_refused || copy.pieces.is_empty() || copy.end >= end {
+            return result;
+        }
+        self.source.take_gaps();
+        self.add_piece(copy, Merge::none(copy), end).await
+    }
+
+    /// The largest merge that is due, and whose batches may be read again.
+    fn due_merge(&self, copy: &LogCopy, end: i64) -> Option<Merge> {
+        let is_mergeable = |index: usize| {
+            let from = plan::start_of_piece(copy, index, self.sample.start);
             self.may_read_again(copy, from)
                 && self.bytes_between(from, end) < self.piece_bytes_max()
         };
-        let is_due = plan::due_merge(copy, self.pass.sequence, 0).is_some();
-        let merge = (is_due && self.has_time_for_upkeep())
-            .then(|| (0..copy.pieces.len()).find(is_mergeable))
-            .flatten()
-            .and_then(|fixed| plan::due_merge(copy, self.pass.sequence, fixed));
+        plan::due_merge(copy, self.pass.sequence, 0).filter(|_| self.pass.has_time_for_upkeep())?;
+        let candidates = (0..copy.pieces.len()).filter(|it| is_mergeable(*it));
+        let mut merges = candidates.filter_map(|it| plan::due_merge(copy, self.pass.sequence, it));
+        merges.find(|it| is_mergeable(it.first))
+    }
+
+    async fn extend_with_upkeep(&mut self, copy: &mut LogCopy, end: i64) -> Result<(), Obstacle> {
+        let start = self.sample.start;
+        let merge = self.due_merge(copy, end);
         let base_end = plan::start_of_piece(copy, 0, start);
         let base_bytes_min = match &merge {
             Some(it) if it.level == LEVEL_MAX => self.piece_bytes_max() / SMALL_BASE_DIVISOR,
@@ -317,18 +365,18 @@ impl<I: Io> Copier<'_, I> {
         let is_busy = self.bytes_between(copy.end, end) >= self.piece_bytes_max();
         let extends_base = self.bytes_between(base_end, end) >= base_bytes_min
             && (copy.pieces.is_empty()
-                || (is_busy || self.has_time_for_upkeep()) && self.may_read_again(copy, base_end));
+                || (is_busy || self.pass.has_time_for_upkeep())
+                    && self.may_read_again(copy, base_end));
         if extends_base {
             return self.extend_base(copy, base_end..end).await;
         }
-        if plan::has_expired_objects(copy, start) && self.has_time_for_upkeep() {
+        let merge = merge.unwrap_or(Merge::none(copy));
+        self.add_piece(copy, merge, end).await?;
+        if plan::has_expired_objects(copy, start) && self.pass.has_time_for_upkeep() {
+            let base_end = plan::start_of_piece(copy, 0, start);
             self.extend_base(copy, base_end..base_end).await?;
         }
-        let merge = merge.unwrap_or(Merge {
-            first: copy.pieces.len(),
-            level: 0,
-        });
-        self.add_piece(copy, merge, end).await
+        Ok(())
     }
 
     async fn add_piece(&self, copy: &mut LogCopy, merge: Merge, end: i64) -> Result<(), Obstacle> {
@@ -366,9 +414,13 @@ impl<I: Io> Copier<'_, I> {
             .base
             .unwrap_or_else(|| self.new_base(self.sample.partition));
         base.start = start;
-        let directory = self.pass.names.base(base.generation, self.sample.partition);
-        let open = || ManifestEditor::open(tier, &directory, &base);
-        let mut editor = match read_patiently(&self.pass.shard.io, open).await {
+        let directory = self.pass.names.base(&base, self.sample.partition.1);
+        let open = async || {
+            let mut editor = ManifestEditor::open(tier, &directory, &base).await?;
+            let mut expiry = Expiry::new(&base, 0, (None, None), 0);
+            editor.expire(&mut expiry).await.map(|_| editor)
+        };
+        let mut editor = match read_patiently(&self.pass.shard.io, || open()).await {
             Err(error) if is_lost(&error) => {
                 tracing::error!(partition = %self.partition.identity(), %error, "a manifest of the backup is lost; copying the log again");
                 *copy = LogCopy::default();
@@ -376,18 +428,20 @@ impl<I: Io> Copier<'_, I> {
             }
             opened => opened?,
         };
-        editor
-            .expire(&mut Expiry::new(&base, 0, (None, None), 0))
-            .await?;
+        let deadline = match self.step {
+            Step::Extend => Instant(u64::MAX),
+            Step::Rewrite => self.pass.upkeep_deadline,
+        };
         let range = Offset(offsets.start)..Offset(offsets.end);
         let epochs = self.partition.log().epochs();
         let mut failure = None;
-        let mut objects = pin!(upload(
+        let mut objects = pin!(upload_until(
             tier,
             &self.source,
             &directory,
             editor.sequence(),
-            range
+            range,
+            deadline
         ));
         while failure.is_none()
             && let Some(object) = objects.next().await

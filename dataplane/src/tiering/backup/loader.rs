@@ -1,16 +1,19 @@
-//! Fills the log of an elected replica from the backup that its cluster was restored from.
+//! Fills the log of an elected replica from the backup, after a restore of its cluster or topic.
 //!
 //! Every replica that loads a partition appends the same batches, so the next leader continues an
 //! interrupted load. Followers get the records by replication.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::rc::Rc;
 
 use anyhow::{Result, anyhow, bail, ensure};
-use control_api::failures::BACKUP_PREFIX;
+use control_api::backup::{BackupChange, LOAD_EPOCH_MARGIN, TopicLoad};
+use control_api::calls::ChangeBackup;
 use control_api::ids::LeaderEpoch;
+use control_api::image::MetadataImage;
+use control_api::level::Level;
 use control_api::share::PartitionId;
 use control_api::tiering::RemoteLog;
 use futures::{StreamExt, stream};
@@ -18,7 +21,7 @@ use wire::marker::{self, TransactionMarker};
 use wire::{Batch, BatchHeader, Records, stamp_offset_and_epoch};
 
 use super::lost::{is_lost, read_patiently};
-use super::monitor;
+use super::monitor::{self, Finding};
 use crate::io::objects::StoreError;
 use crate::io::{Io, Slice};
 use crate::log::remote::reader::RemoteReader;
@@ -27,7 +30,7 @@ use crate::messages::catalog::{BackupNames, Catalog, Piece};
 use crate::partition::Partition;
 use crate::partition::routes::PartitionKey;
 use crate::shard::Shard;
-use crate::shard::backup_port::backup_config;
+use crate::shard::backup_port::{backup_config, is_loading};
 use crate::shard::slots::renew_slot;
 use crate::task::log_limit::LogLimit;
 use crate::task::pace::Pace;
@@ -38,18 +41,20 @@ const PIECES_IN_FLIGHT: usize = 2;
 const RETRY_MS: u64 = 1_000;
 /// The markers that end open transactions have a leader epoch that no leader had. A restore raises
 /// the epochs by twice this.
-const MARKER_EPOCH_MARGIN: i32 = 5_000;
+const MARKER_EPOCH_MARGIN: i32 = LOAD_EPOCH_MARGIN / 2;
 /// In a marker that no coordinator has written.
 const NO_TRANSACTION_NUMBER: i32 = -1;
 
 struct Loader<I: Io> {
     shard: Rc<Shard<I>>,
+    /// The catalogs that have been read, by the names of their objects.
+    plans: RefCell<BTreeMap<String, Rc<Plan>>>,
     running: RefCell<BTreeSet<PartitionKey>>,
     failure_lines: LogLimit,
 }
 
 struct Plan {
-    sequence: u64,
+    object: String,
     names: BackupNames,
     catalog: Catalog,
 }
@@ -68,74 +73,99 @@ struct Load<'a, I: Io> {
 pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>) {
     let loader = Rc::new(Loader {
         shard: shard.clone(),
+        plans: RefCell::default(),
         running: RefCell::default(),
         failure_lines: LogLimit::default(),
     });
     let loads = &shard.backup.loads;
-    let mut plan: Option<Rc<Plan>> = None;
     while !shard.stopping.get() {
         let seen = loads.changed.generation();
-        let sequence = shard.with_image(backup_config).restore_sequence;
-        plan.take_if(|it| Some(it.sequence) != sequence);
-        match (sequence, &plan) {
-            (None, _) => (loads.wanted.take().into_iter()).for_each(|key| renew_slot(&shard, key)),
-            (Some(_), Some(plan)) => loader.start_loads(plan),
-            (Some(sequence), None) => match loader.read_plan(sequence).await {
-                Ok(read) => {
-                    plan = Some(Rc::new(read));
-                    continue;
-                }
-                Err(error) => {
-                    loader
-                        .report(&error.context("cannot read the catalog"))
-                        .await
-                }
-            },
+        let image = shard.image();
+        let mut ended = loads.wanted.borrow().clone();
+        ended.retain(|key| !is_loading(&image, *key));
+        for key in ended {
+            loads.wanted.borrow_mut().remove(&key);
+            renew_slot(&shard, key);
         }
+        let topics = image.backup.unfinished_loads();
+        let mut objects = Vec::from_iter(topics.filter_map(|(_, it)| topic_plan(&image, it)));
+        objects.extend(cluster_plan(&image));
+        let is_idle = objects.is_empty() && loads.wanted.borrow().is_empty();
+        loader.read_plans(objects).await;
+        loader.start_loads();
         let changed = loads.changed.changed_since(seen);
-        match sequence {
-            Some(_) => {
-                select::until(&shard.io, shard.io.now().after_ms(RETRY_MS), changed).await;
-            }
-            None => changed.await,
+        if is_idle {
+            loads.complete.borrow_mut().clear();
+            changed.await;
+        } else {
+            select::until(&shard.io, shard.io.now().after_ms(RETRY_MS), changed).await;
         }
     }
 }
 
+/// The object with the catalog that the whole cluster is being restored from.
+fn cluster_plan(image: &MetadataImage) -> Option<String> {
+    let sequence = backup_config(image).restore_sequence?;
+    Some(BackupNames::new(&image.cluster_id).restore(sequence))
+}
+
+fn topic_plan(image: &MetadataImage, load: &TopicLoad) -> Option<String> {
+    Some(BackupNames::new(&image.cluster_id).plan(load.plan?.object))
+}
+
 impl<I: Io> Loader<I> {
-    async fn read_plan(&self, sequence: u64) -> Result<Plan> {
-        let names = self
-            .shard
-            .with_image(|image| BackupNames::new(&image.cluster_id));
+    /// Reads those that are new, and forgets all others.
+    async fn read_plans(&self, objects: Vec<String>) {
+        self.plans.borrow_mut().retain(|it, _| objects.contains(it));
         let store = &self.shard.partitions.remote.store;
-        let catalog = store.get(names.restore(sequence), None, |it| Catalog::decode(&it));
-        Ok(Plan {
-            sequence,
-            catalog: catalog.await?,
-            names,
-        })
+        for object in objects {
+            if self.plans.borrow().contains_key(&object) {
+                continue;
+            }
+            let catalog = match store
+                .get(object.clone(), None, |it| Catalog::decode(&it))
+                .await
+            {
+                Ok(catalog) => catalog,
+                Err(error) => {
+                    self.report(&anyhow!(error).context("cannot read the catalog"))
+                        .await;
+                    continue;
+                }
+            };
+            let plan = Plan {
+                object: object.clone(),
+                names: (self.shard).with_image(|image| BackupNames::new(&image.cluster_id)),
+                catalog,
+            };
+            self.plans.borrow_mut().insert(object, Rc::new(plan));
+        }
     }
 
-    fn start_loads(self: &Rc<Self>, plan: &Rc<Plan>) {
+    /// `None` until all are read. A cluster may be restored while one of its topics is being loaded.
+    fn plans_of(&self, key: PartitionKey) -> Option<Vec<Rc<Plan>>> {
+        let image = self.shard.image();
+        let of_topic = image.backup.unfinished_load(key.topic);
+        let of_topic = of_topic.map(|it| topic_plan(&image, it));
+        let objects = of_topic.into_iter().chain(cluster_plan(&image).map(Some));
+        let plans = self.plans.borrow();
+        objects.map(|it| plans.get(&it?).cloned()).collect()
+    }
+
+    fn start_loads(self: &Rc<Self>) {
         let loads = &self.shard.backup.loads;
         let free = LOADS_MAX - self.running.borrow().len();
-        let is_idle = |key: &PartitionKey| !self.running.borrow().contains(key);
-        let keys = Vec::from_iter(
-            loads
-                .wanted
-                .borrow()
-                .iter()
-                .copied()
-                .filter(is_idle)
-                .take(free),
-        );
-        for key in keys {
+        let ready = |key: &PartitionKey| {
+            let is_idle = !self.running.borrow().contains(key);
+            Some((*key, self.plans_of(*key).filter(|_| is_idle)?))
+        };
+        let keys = Vec::from_iter(loads.wanted.borrow().iter().filter_map(ready).take(free));
+        for (key, plans) in keys {
             loads.wanted.borrow_mut().remove(&key);
             self.running.borrow_mut().insert(key);
             let loader = self.clone();
-            let plan = plan.clone();
             self.shard.io.spawn(async move {
-                loader.load(&plan, key).await;
+                loader.load(&plans, key).await;
                 loader.running.borrow_mut().remove(&key);
                 loader.shard.backup.loads.changed.notify();
                 // This requests a load again if it has failed.
@@ -146,31 +176,26 @@ impl<I: Io> Loader<I> {
         }
     }
 
-    async fn load(&self, plan: &Plan, key: PartitionKey) {
+    async fn load(&self, plans: &[Rc<Plan>], key: PartitionKey) {
         let shard = &*self.shard;
         let Some(partition) = shard.open_partition(key) else {
             return;
         };
         let _pin = partition.mobility().pin();
-        let load = Load {
-            shard,
-            plan,
-            id: (key.topic, key.partition.unsigned_abs()),
-            partition: &partition,
-            epoch: partition.epoch(),
-            follows_loss: Cell::new(false),
-        };
-        match Box::pin(load.run()).await {
-            Ok(()) => drop(
-                shard
-                    .backup
-                    .loads
-                    .complete
-                    .borrow_mut()
-                    .insert(key, load.epoch),
-            ),
-            Err(_) if !load.is_elected() => {}
-            Err(error) => {
+        let epoch = partition.epoch();
+        for plan in plans {
+            let load = Load {
+                shard,
+                plan,
+                id: (key.topic, key.partition.unsigned_abs()),
+                partition: &partition,
+                epoch,
+                follows_loss: Cell::new(false),
+            };
+            let Err(error) = Box::pin(load.run()).await else {
+                continue;
+            };
+            if load.is_elected() {
                 let error = error.context(format!("cannot load {}", partition.identity()));
                 self.report(&error).await;
                 shard
@@ -178,7 +203,9 @@ impl<I: Io> Loader<I> {
                     .sleep_until(shard.io.now().after_ms(RETRY_MS))
                     .await;
             }
+            return;
         }
+        shard.backup.loads.complete.borrow_mut().insert(key, epoch);
     }
 
     async fn report(&self, error: &anyhow::Error) {
@@ -191,7 +218,7 @@ impl<I: Io> Loader<I> {
             suppressed,
             "the restore from the backup waits; retrying"
         );
-        monitor::send(&self.shard, format!("{BACKUP_PREFIX}restore: {error}")).await;
+        monitor::report(&self.shard, Finding::LoadFailed, &error).await;
     }
 }
 
@@ -223,6 +250,10 @@ impl<I: Io> Load<'_, I> {
             .saturating_add(MARKER_EPOCH_MARGIN);
         // A leader has served since the restore, so the records came from a complete log.
         if log.latest_epoch() > Some(LeaderEpoch(marker_epoch)) {
+            return Ok(());
+        }
+        // The remote tier has overtaken a copy that was paused or behind.
+        if (self.partition.tiering().remote()).is_some_and(|it| it.end() > copy.end) {
             return Ok(());
         }
         ensure!(self.is_elected(), "another replica was elected");
@@ -257,7 +288,7 @@ impl<I: Io> Load<'_, I> {
     async fn load_base(&self, base: &RemoteLog, start: i64) -> Result<()> {
         let reader = RemoteReader {
             tier: &self.shard.partitions.remote,
-            directory: self.plan.names.base(base.generation, self.id),
+            directory: self.plan.names.base(base, self.id.1),
             manifest: base.manifest.id,
         };
         let end = Offset(base.manifest.all.end);
@@ -304,13 +335,22 @@ impl<I: Io> Load<'_, I> {
         };
         // An unmounted directory lacks every object.
         let store = &self.shard.partitions.remote.store;
-        let name = self.plan.names.restore(self.plan.sequence);
+        let name = self.plan.object.clone();
         store.get(name, Some(0..1), |_| anyhow::Ok(())).await?;
-        self.report_loss(&error.to_string()).await;
+        self.report_loss(&error.to_string()).await?;
         Ok(None)
     }
 
-    async fn report_loss(&self, error: &str) {
+    /// The gap is not appended before the controllers have recorded the loss.
+    async fn report_loss(&self, error: &str) -> Result<()> {
+        if self.shard.with_image(|it| it.feature_level) >= Level::SAFE_DEFAULTS {
+            let loss = BackupChange::RecordLoss {
+                broker: self.shard.broker,
+                topic: self.id.0,
+                partition: self.id.1,
+            };
+            self.shard.peers.call_controller(ChangeBackup(loss)).await?;
+        }
         let partition = self.partition.identity();
         let from = self.partition.log_end();
         self.follows_loss.set(true);
@@ -319,8 +359,9 @@ impl<I: Io> Load<'_, I> {
             %partition, %from, error,
             "an object of the backup is lost; consumers skip its offsets, and open transactions are aborted"
         );
-        let text = format!("{BACKUP_PREFIX}lost: {partition} has a gap at offset {from}: {error}");
-        monitor::send(self.shard, text).await;
+        let text = format!("{partition} has a gap at offset {from}: {error}");
+        monitor::report(self.shard, Finding::LoadLostRecords, &text).await;
+        Ok(())
     }
 
     async fn append_all(&self, bytes: &[u8], start: i64) -> Result<()> {
@@ -343,7 +384,7 @@ impl<I: Io> Load<'_, I> {
                 self.append_bytes(&rest).await?;
             } else {
                 self.report_loss("abort markers took the offsets of the batch after a gap")
-                    .await;
+                    .await?;
             }
         }
         Ok(())

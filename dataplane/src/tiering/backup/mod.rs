@@ -5,8 +5,10 @@
 //! cut.rs          takes a consistent cut      copier.rs  uploads a shard's records
 //! sweep.rs        finds dead objects          shared.rs  objects with pieces of many partitions
 //! monitor.rs      metrics and `status`        plan.rs    what a partition needs
-//! decisions.rs    outcomes of transactions    loader.rs  fills the logs of a restored cluster
-//! lost.rs         confirms a lost object
+//! decisions.rs    outcomes of transactions    loader.rs  fills restored logs
+//! lost.rs         confirms a lost object      passes.rs  the calls to the leaders
+//! retained.rs     lost copies and loads       parent.rs  the catalog to continue
+//! requests.rs     the calls to the controllers
 //! ```
 
 pub(super) mod coordinator;
@@ -16,7 +18,11 @@ pub(super) mod decisions;
 mod loader;
 mod lost;
 pub(super) mod monitor;
+mod parent;
+mod passes;
 mod plan;
+mod requests;
+mod retained;
 mod shared;
 mod sweep;
 mod worker;

@@ -3,9 +3,10 @@
 
 use std::rc::Rc;
 
-use control_api::calls::ReportFailure;
+use control_api::calls::{ReportFailure, ResolveFailure};
 use control_api::failures::{BACKUP_PREFIX, FailureKind};
 use control_api::image::MetadataImage;
+use control_api::level::Level;
 use control_api::share::PartitionId;
 use prometheus::{IntGauge, Registry};
 
@@ -16,7 +17,7 @@ use crate::shard::backup_port::backup_config;
 
 const REVIEW_MS: u64 = 1_000;
 const REPORT_MS: u64 = 20_000;
-/// `status` warns once the age exceeds this many intervals, and a minute.
+/// `status` fails once the age exceeds this many intervals, and a minute.
 const LATE_INTERVALS: u64 = 3;
 const LATE_MS_MIN: u64 = 60_000;
 
@@ -35,7 +36,7 @@ impl Gauges {
         Ok(Gauges {
             age: gauge(
                 "millrace_backup_age_seconds",
-                "Upper bound of the age of the oldest record that cannot be restored, or 0 without a backup. Until the first backup is complete, it counts from its start.",
+                "Upper bound of the age of the oldest record that cannot be restored, or 0 if the backup is paused or off. Until the first backup is complete, it counts from its start.",
             )?,
             recovery_point: gauge(
                 "millrace_backup_recovery_point_timestamp_seconds",
@@ -43,88 +44,158 @@ impl Gauges {
             )?,
             interval: gauge(
                 "millrace_backup_interval_seconds",
-                "The config backup.interval.ms, or 0 without a backup.",
+                "The config backup.interval.ms, or 0 if the backup is paused or off.",
             )?,
         })
+    }
+}
+
+/// What `status` shows about the backup.
+#[derive(Clone, Copy)]
+pub(crate) enum Finding {
+    Late,
+    /// A first copy, or one after a pause, advances.
+    CatchingUp,
+    /// A stored cut leaves partitions behind, or lacks objects.
+    Incomplete,
+    /// Several rounds in a row have failed.
+    Failed,
+    LoadFailed,
+    LoadLostRecords,
+}
+
+impl Finding {
+    /// By which the controllers know it.
+    fn name(self) -> &'static str {
+        match self {
+            Finding::Late => "late",
+            Finding::CatchingUp => "catching up",
+            Finding::Incomplete => "incomplete",
+            Finding::Failed => "failed",
+            Finding::LoadFailed => "restore",
+            Finding::LoadLostRecords => "lost",
+        }
     }
 }
 
 pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>) {
     let gauges = Gauges::register(&shard.metrics.families.registry);
     let gauges = gauges.expect("the metrics should be registered only once");
-    let io = &shard.io;
     while !shard.stopping.get() {
         let seen = shard.metadata.changed.generation();
-        if shard.with_image(backup_config).interval_ms.is_none() {
+        if shard.with_image(backup_config).interval_ms.is_some() {
+            watch(&shard, &gauges).await;
+            shard.backup.announcement.set(None);
+            gauges.age.set(0);
+            gauges.interval.set(0);
+            resolve(&shard, Finding::Late).await;
+        } else {
+            let point_ms = shard.with_image(stored_point_ms);
+            gauges.recovery_point.set(point_ms / 1_000);
             shard.metadata.changed.changed_since(seen).await;
-            continue;
-        }
-        let enabled_ms = io.wall_clock_ms();
-        let mut next_report = io.now();
-        while let Some(interval_ms) = shard.with_image(backup_config).interval_ms
-            && !shard.stopping.get()
-        {
-            let announced = shard
-                .backup
-                .announcement
-                .get()
-                .map(|it| it.recovery_point_ms);
-            let point_ms = announced.filter(|ms| *ms > 0);
-            let age_ms = (io.wall_clock_ms() - point_ms.unwrap_or(enabled_ms)).max(0);
-            gauges.age.set(age_ms.unsigned_abs().div_ceil(1_000) as i64);
-            gauges.recovery_point.set(point_ms.unwrap_or(0) / 1_000);
-            gauges.interval.set(interval_ms.div_ceil(1_000) as i64);
-            let late_ms = interval_ms.saturating_mul(LATE_INTERVALS).max(LATE_MS_MIN);
-            if age_ms.unsigned_abs() > late_ms && io.now() >= next_report {
-                next_report = io.now().after_ms(REPORT_MS);
-                let text = match point_ms {
-                    Some(_) => format!(
-                        "records of the last {} s cannot be restored",
-                        age_ms / 1_000
-                    ),
-                    None => "no backup is known to be complete".to_owned(),
-                };
-                send(&shard, format!("{BACKUP_PREFIX}late: {text}")).await;
-            }
-            io.sleep_until(io.now().after_ms(REVIEW_MS)).await;
-        }
-        shard.backup.announcement.set(None);
-        for gauge in [&gauges.age, &gauges.recovery_point, &gauges.interval] {
-            gauge.set(0);
         }
     }
 }
 
-/// Logs that a stored cut is incomplete, and shows it in `status`.
-pub(super) async fn report<I: Io>(shard: &Shard<I>, text: &str) {
-    tracing::warn!(reason = text, "the backup is incomplete");
-    send(shard, format!("{BACKUP_PREFIX}incomplete: {text}")).await;
+/// Returns when the backup is paused.
+async fn watch<I: Io>(shard: &Shard<I>, gauges: &Gauges) {
+    let io = &shard.io;
+    let started = io.now();
+    let mut next_report = started;
+    // An earlier process may have reported it.
+    (shard.backup.reported.borrow_mut()).insert(Finding::Late.name());
+    while let Some(interval_ms) = shard.with_image(backup_config).interval_ms
+        && !shard.stopping.get()
+    {
+        let point_ms = recovery_point_ms(shard);
+        let watched_ms = io.now().nanos_since(started) / 1_000_000;
+        let age_ms = match point_ms {
+            0 => watched_ms,
+            _ => (io.wall_clock_ms() - point_ms).max(0).unsigned_abs(),
+        };
+        gauges.age.set(age_ms.div_ceil(1_000) as i64);
+        gauges.recovery_point.set(point_ms / 1_000);
+        gauges.interval.set(interval_ms.div_ceil(1_000) as i64);
+        let late_ms = interval_ms.saturating_mul(LATE_INTERVALS).max(LATE_MS_MIN);
+        // After a start or a pause, the first round gets as much time as any other.
+        if age_ms.min(watched_ms) > late_ms && io.now() >= next_report {
+            next_report = io.now().after_ms(REPORT_MS);
+            let text = match point_ms {
+                0 => "no backup is known to be complete".to_owned(),
+                _ => format!(
+                    "records of the last {} s cannot be restored",
+                    age_ms / 1_000
+                ),
+            };
+            report(shard, Finding::Late, &text).await;
+        } else if point_ms > 0 && age_ms <= late_ms {
+            resolve(shard, Finding::Late).await;
+        }
+        io.sleep_until(io.now().after_ms(REVIEW_MS)).await;
+    }
 }
 
-/// For `status`, after several rounds in a row have failed.
-pub(crate) async fn report_failure<I: Io>(shard: &Shard<I>, error: &str) {
-    send(shard, format!("{BACKUP_PREFIX}failed: {error}")).await;
+/// 0 if there is none. A broker that no coordinator has reached knows it from the metadata.
+fn recovery_point_ms<I: Io>(shard: &Shard<I>) -> i64 {
+    match shard
+        .backup
+        .announcement
+        .get()
+        .map(|it| it.recovery_point_ms)
+    {
+        Some(0) => 0,
+        announced => shard
+            .with_image(stored_point_ms)
+            .max(announced.unwrap_or(0)),
+    }
+}
+
+fn stored_point_ms(image: &MetadataImage) -> i64 {
+    let summary = image.backup.restorable();
+    summary.map_or(0, |it| it.recovery_point_ms)
 }
 
 /// If the report is lost, the next one is shown.
-pub(super) async fn send<I: Io>(shard: &Shard<I>, text: String) {
+pub(crate) async fn report<I: Io>(shard: &Shard<I>, finding: Finding, text: &str) {
+    shard.backup.reported.borrow_mut().insert(finding.name());
     let report = ReportFailure {
         broker: shard.broker,
         kind: FailureKind::ObjectStore,
-        text,
+        text: format!("{BACKUP_PREFIX}{}: {text}", finding.name()),
     };
     let _ = shard.peers.call_controller(report).await;
+}
+
+/// Withdraws this shard's report, if it has made one. Below feature level 12 that has to expire.
+pub(crate) async fn resolve<I: Io>(shard: &Shard<I>, finding: Finding) {
+    let is_reported = shard.backup.reported.borrow().contains(finding.name());
+    if !is_reported || shard.with_image(|it| it.feature_level) < Level::SAFE_DEFAULTS {
+        return;
+    }
+    let call = ResolveFailure {
+        broker: shard.broker,
+        kind: FailureKind::ObjectStore,
+        text: format!("{BACKUP_PREFIX}{}: ", finding.name()),
+    };
+    if shard.peers.call_controller(call).await.is_ok() {
+        shard.backup.reported.borrow_mut().remove(finding.name());
+    }
+}
+
+pub(super) fn partition_name(image: &MetadataImage, (topic, number): PartitionId) -> String {
+    let name = image.topics.get(&topic).map_or("", |it| &it.name);
+    format!("{name}-{number}")
 }
 
 /// Why a partition is behind a cut.
 pub(super) fn describe(
     image: &MetadataImage,
-    (topic, number): PartitionId,
+    key: PartitionId,
     obstacle: Option<&Obstacle>,
 ) -> String {
-    let name = image.topics.get(&topic).map_or("", |it| &it.name);
+    let name = partition_name(image, key);
     match obstacle {
-        Some(obstacle) => format!("{name}-{number}: {obstacle}"),
-        None => format!("{name}-{number} is still being copied, or has no leader that responds"),
+        Some(obstacle) => format!("{name}: {obstacle}"),
+        None => format!("{name} is still being copied, or has no leader that responds"),
     }
 }

@@ -19,6 +19,16 @@ pub(super) struct Merge {
     pub(super) level: u8,
 }
 
+impl Merge {
+    /// A new piece follows the others.
+    pub(super) fn none(copy: &LogCopy) -> Merge {
+        Merge {
+            first: copy.pieces.len(),
+            level: 0,
+        }
+    }
+}
+
 /// All partitions merge at the same sequence numbers, so a shared object dies as a whole.
 /// The first `fixed` pieces stay as they are.
 pub(super) fn due_merge(copy: &LogCopy, sequence: u64, fixed: usize) -> Option<Merge> {

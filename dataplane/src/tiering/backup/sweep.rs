@@ -1,141 +1,229 @@
 //! Finds the objects of the backup that the stored catalog does not name, and notices those
-//! that it names and the store lacks.
+//! that it names and the store lacks. It runs beside the rounds, which never wait for it.
 //!
 //! Every later catalog continues the stored one. So an object that was written for it or an earlier
 //! one, and that it does not name, is dead for good.
 
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
 
 use control_api::share::PartitionId;
+use control_api::tiering::RemoteLog;
 
 use crate::io::objects::{Cause, StoreError};
 use crate::io::{Instant, Io};
 use crate::log::remote::format::parse_object;
-use crate::messages::catalog::{BackupNames, Catalog, GENERATION_RANDOM_BITS, Listed};
+use crate::log::remote::snapshot::OWNER;
+use crate::messages::catalog::{BackupNames, Catalog, GENERATION_RANDOM_BITS, Listed, LogCopy};
 use crate::shard::Shard;
 use crate::shard::backup_port::backup_config;
 use crate::task::pace::Pace;
 use crate::tiering::garbage::Garbage;
-use crate::tiering::sweep::find_dead_objects;
+use crate::tiering::sweep::{find_dead_objects, live_objects};
 
 /// Each sweep also looks for the orphans of failed uploads in this many partitions' directories.
 const LIVE_DIRECTORIES_PER_SWEEP: usize = 8;
-/// An upload of an abandoned round may reach the store this long after the backup was turned off.
+/// An upload of an abandoned round may reach the store this long after the backup was deleted.
 const LATE_UPLOAD_MS_MAX: u64 = 3_600_000;
 
-#[derive(Default)]
-pub(super) struct Sweep {
-    due: Instant,
+/// An object, or a base with a lost object, that the current copy of a partition needed.
+pub(super) type Missing = BTreeSet<(PartitionId, Listed)>;
+
+pub(super) struct Sweep<I: Io> {
+    shard: Rc<Shard<I>>,
+    garbage: Rc<Garbage<I>>,
+    /// The newest catalog that this broker has stored.
+    catalog: RefCell<Arc<Catalog>>,
+    due: Cell<Instant>,
     /// Without a backup, and after one empty listing, there is nothing to look for.
-    is_empty: bool,
+    is_empty: Cell<bool>,
     /// An empty listing before this time proves nothing.
-    uploads_end: Instant,
-    turn: usize,
-    /// The partitions that were found to lack an object.
-    pub(super) incomplete: BTreeSet<PartitionId>,
+    uploads_end: Cell<Instant>,
+    turn: Cell<usize>,
+    pub(super) missing: RefCell<Missing>,
 }
 
-impl Sweep {
-    /// The store logs and counts a failure, and the next sweep finds what this one misses.
-    pub(super) async fn run_if_due<I: Io>(
-        &mut self,
-        shard: &Shard<I>,
-        garbage: &Garbage<I>,
-        catalog: &Catalog,
-        sequence: u64,
-    ) {
-        let interval_ms = shard.with_image(backup_config).interval_ms;
-        if interval_ms.is_some() {
-            self.is_empty = false;
-            self.uploads_end = shard.io.now().after_ms(LATE_UPLOAD_MS_MAX);
-        }
-        if self.is_empty || shard.io.now() < self.due {
-            return;
-        }
-        let _ = self.run(shard, garbage, catalog, sequence).await;
-        // What this sweep has found is deleted before the next one.
-        let interval_ms = interval_ms.unwrap_or(shard.settings.tiered_snapshot_interval);
-        self.due = shard
-            .io
-            .now()
-            .after_ms(shard.settings.tiered_delete_delay + 2 * interval_ms);
+impl<I: Io> Sweep<I> {
+    pub(super) fn new(shard: Rc<Shard<I>>, garbage: Rc<Garbage<I>>) -> Rc<Self> {
+        Rc::new(Sweep {
+            shard,
+            garbage,
+            catalog: RefCell::default(),
+            due: Cell::default(),
+            is_empty: Cell::new(false),
+            uploads_end: Cell::default(),
+            turn: Cell::new(0),
+            missing: RefCell::default(),
+        })
     }
 
-    async fn run<I: Io>(
-        &mut self,
-        shard: &Shard<I>,
-        garbage: &Garbage<I>,
-        catalog: &Catalog,
-        sequence: u64,
-    ) -> Result<(), StoreError> {
-        let tier = &shard.partitions.remote;
+    /// Starts a sweep if one is due. The snapshot with this sequence number has the catalog.
+    pub(super) fn note_stored(self: &Rc<Self>, catalog: Arc<Catalog>, sequence: u64) {
+        let shard = &self.shard;
+        self.catalog.replace(catalog.clone());
+        let interval_ms = shard.with_image(backup_config).interval_ms;
+        if interval_ms.is_some() || !catalog.partitions.is_empty() {
+            self.is_empty.set(false);
+            (self.uploads_end).set(shard.io.now().after_ms(LATE_UPLOAD_MS_MAX));
+        }
+        if self.is_empty.get() || shard.io.now() < self.due.get() {
+            return;
+        }
+        // What this sweep finds is deleted before the next one.
+        let interval_ms = interval_ms.unwrap_or(shard.settings.tiered_snapshot_interval);
+        let pause_ms = shard.settings.tiered_delete_delay + 2 * interval_ms;
+        self.due.set(Instant(u64::MAX));
+        let sweep = self.clone();
+        shard.io.spawn(async move {
+            // The store logs and counts a failure, and the next sweep finds what this one misses.
+            let _ = sweep.run(&catalog, sequence).await;
+            sweep.due.set(sweep.shard.io.now().after_ms(pause_ms));
+        });
+    }
+
+    async fn run(&self, catalog: &Catalog, sequence: u64) -> Result<(), StoreError> {
+        let shard = &self.shard;
+        let store = &shard.partitions.remote.store;
         let names = shard.with_image(|image| BackupNames::new(&image.cluster_id));
+        let registration = shard.registration();
         let restoring = shard.with_image(backup_config).restore_sequence;
-        let listed = tier.store.list(names.directory()).await?;
-        if !listed.is_empty() {
-            self.uploads_end = shard.io.now().after_ms(LATE_UPLOAD_MS_MAX);
-        }
-        self.is_empty = shard.io.now() >= self.uploads_end;
-        let present = BTreeSet::from_iter(listed.iter().filter_map(|it| BackupNames::parse(it)));
-        let mut shared = BTreeSet::new();
-        let mut bases = BTreeMap::new();
+        let mut live = BTreeSet::from_iter(catalog.loads.values().map(|it| Listed::Plan(it.plan)));
         let mut pace = Pace::default();
-        for (key, entry) in &catalog.partitions {
-            for copy in entry.copies() {
-                let base = copy.base.map(|it| Listed::Base {
-                    generation: it.generation,
-                    partition: *key,
-                });
-                let pieces = copy.pieces.iter().map(|it| Listed::Shared(it.object));
-                if !pieces.chain(base).all(|it| present.contains(&it)) {
-                    self.incomplete.insert(*key);
-                }
-                shared.extend(copy.pieces.iter().map(|it| it.object));
-                bases.extend(copy.base.map(|it| ((it.generation, *key), it)));
-            }
+        for (number, copy) in catalog.current_copies().chain(catalog.retained_copies()) {
+            live.extend(copy.objects(number));
             pace.step().await;
         }
-        for name in listed {
+        let mut present = self.list(&names).await?;
+        if !present.is_superset(&live) {
+            self.check_mounted().await?;
+            present.extend(self.list(&names).await?);
+        }
+        if !present.is_empty() {
+            (self.uploads_end).set(shard.io.now().after_ms(LATE_UPLOAD_MS_MAX));
+        }
+        self.is_empty.set(shard.io.now() >= self.uploads_end.get());
+        for object in present.difference(&live) {
             pace.step().await;
-            let dead = match BackupNames::parse(&name) {
-                Some(Listed::Shared(id)) if id.sequence <= sequence && !shared.contains(&id) => {
-                    vec![names.shared(id)]
-                }
-                Some(Listed::Restore { sequence: own })
-                    if own < sequence && restoring.is_none() =>
-                {
+            let dead = match *object {
+                Listed::Shared(id) if id.sequence <= sequence => vec![names.shared(id)],
+                Listed::Plan(id) if id.sequence <= sequence => vec![names.plan(id)],
+                Listed::Restore { sequence: own } if own < sequence && restoring.is_none() => {
                     vec![names.restore(own)]
                 }
-                Some(Listed::Base {
+                Listed::Base {
                     generation,
                     partition,
-                }) if generation >> GENERATION_RANDOM_BITS <= sequence
-                    && !bases.contains_key(&(generation, partition)) =>
-                {
-                    let directory = names.base(generation, partition);
-                    let objects = tier.store.list(directory.name()).await?;
+                } if generation >> GENERATION_RANDOM_BITS <= sequence => {
+                    let directory = names.base_directory(generation, partition);
+                    let objects = store.list(directory.name()).await?;
                     let objects = objects.iter().filter_map(|it| parse_object(it));
                     objects
                         .map(|(id, kind)| directory.object(id, kind))
                         .collect()
                 }
-                Some(_) | None => continue,
-            };
-            garbage.add(dead);
-        }
-        let first = self.turn % bases.len().max(1);
-        self.turn = first + LIVE_DIRECTORIES_PER_SWEEP;
-        for ((generation, key), base) in bases.iter().skip(first).take(LIVE_DIRECTORIES_PER_SWEEP) {
-            let directory = names.base(*generation, *key);
-            let missing = match find_dead_objects(tier, &directory, base).await {
-                Ok(found) => {
-                    garbage.add(found.dead);
-                    found.missing
+                Listed::Shared(_)
+                | Listed::Plan(_)
+                | Listed::Restore { .. }
+                | Listed::Base { .. } => {
+                    continue;
                 }
-                Err(error) if matches!(error.cause, Cause::NotFound) => 1,
-                Err(error) => return Err(error),
             };
-            self.incomplete.extend((missing > 0).then_some(*key));
+            if registration == shard.registration() {
+                self.garbage.add(dead);
+            }
+        }
+        if !present.is_superset(&live) {
+            for (key, entry) in &catalog.partitions {
+                let objects = entry.copies().flat_map(|it| it.objects(key.1));
+                let absent = objects.filter(|it| !present.contains(it));
+                self.missing
+                    .borrow_mut()
+                    .extend(absent.map(|it| (*key, it)));
+                pace.step().await;
+            }
+        }
+        self.sweep_bases(&names, &live).await
+    }
+
+    async fn list(&self, names: &BackupNames) -> Result<BTreeSet<Listed>, StoreError> {
+        let store = &self.shard.partitions.remote.store;
+        let listed = store.list(names.directory()).await?;
+        Ok(listed
+            .iter()
+            .filter_map(|it| BackupNames::parse(it))
+            .collect())
+    }
+
+    /// An unmounted directory has empty listings. So an object counts as missing only if a second
+    /// listing after this check lacks it too.
+    async fn check_mounted(&self) -> Result<(), StoreError> {
+        let store = &self.shard.partitions.remote.store;
+        store.get(OWNER.to_owned(), None, |_| anyhow::Ok(())).await
+    }
+
+    async fn sweep_bases(
+        &self,
+        names: &BackupNames,
+        live: &BTreeSet<Listed>,
+    ) -> Result<(), StoreError> {
+        let bases = Vec::from_iter(live.iter().filter(|it| matches!(it, Listed::Base { .. })));
+        let first = self.turn.get() % bases.len().max(1);
+        self.turn.set(first + LIVE_DIRECTORIES_PER_SWEEP);
+        for base in bases.iter().skip(first).take(LIVE_DIRECTORIES_PER_SWEEP) {
+            self.sweep_base(names, **base).await?;
+        }
+        Ok(())
+    }
+
+    /// A lost copy shares its directory with the current one, which has a later manifest.
+    async fn sweep_base(&self, names: &BackupNames, listed: Listed) -> Result<(), StoreError> {
+        let Listed::Base { partition, .. } = listed else {
+            return Ok(());
+        };
+        let shard = &self.shard;
+        let tier = &shard.partitions.remote;
+        let registration = shard.registration();
+        let catalog = self.catalog.borrow().clone();
+        let current = catalog.partitions.get(&partition).into_iter();
+        let current = current
+            .flat_map(|it| it.copies())
+            .map(|it| (partition.1, it));
+        let is_in_directory = |(number, copy): (u32, &LogCopy)| {
+            copy.base.filter(|it| Listed::of_base(it, number) == listed)
+        };
+        let bases = current.chain(catalog.retained_copies());
+        let bases = bases.filter_map(is_in_directory);
+        let by_sequence = |it: RemoteLog| ((it.manifest.id.sequence, it.manifest.id.random), it);
+        let mut bases = BTreeMap::from_iter(bases.map(by_sequence));
+        let Some((_, newest)) = bases.pop_last() else {
+            return Ok(());
+        };
+        let directory = names.base(&newest, partition.1);
+        // Until then, no object that this catalog names is deleted.
+        let valid_until = shard.io.now().after_ms(shard.settings.tiered_delete_delay);
+        let find = async || match find_dead_objects(tier, &directory, &newest).await {
+            Err(error) if matches!(error.cause, Cause::NotFound) => Ok((Vec::new(), 1)),
+            found => found.map(|it| (it.dead, it.missing)),
+        };
+        let (mut dead, mut missing) = find().await?;
+        if missing > 0 {
+            self.check_mounted().await?;
+            (dead, missing) = find().await?;
+        }
+        let is_valid =
+            shard.io.now() < valid_until || Arc::ptr_eq(&catalog, &self.catalog.borrow());
+        if missing > 0 && is_valid {
+            self.missing.borrow_mut().insert((partition, listed));
+        }
+        for base in bases.values() {
+            let kept = live_objects(tier, &directory, base).await?;
+            let id_of = |name: &str| parse_object(name.rsplit('/').next()?);
+            dead.retain(|name| id_of(name).is_some_and(|(id, _)| !kept.contains(&id)));
+        }
+        if registration == shard.registration() {
+            self.garbage.add(dead);
         }
         Ok(())
     }

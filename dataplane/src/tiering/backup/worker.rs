@@ -10,11 +10,14 @@ use futures::channel::mpsc::UnboundedReceiver;
 use super::copier;
 use crate::io::{Instant, Io};
 use crate::log::Offset;
-use crate::messages::backup::{BackupRequest, BackupResponse, CopyRequest, OpenProducer, Sample};
+use crate::messages::backup::{
+    BackupRequest, BackupResponse, CopyRequest, Obstacle, OpenProducer, Sample,
+};
 use crate::partition::Partition;
 use crate::partition::routes::PartitionKey;
 use crate::shard::Shard;
 use crate::shard::backup_port::{Announcement, Envelope, RetentionHold};
+use crate::tiering::ownership::Ownership;
 
 /// Whatever a coordinator asks for.
 const HOLD_MS_MAX: u64 = 5_000;
@@ -24,6 +27,7 @@ const RETENTION_HOLD_MS: u64 = 15_000;
 struct Worker<I: Io> {
     shard: Rc<Shard<I>>,
     closure: Cell<Option<Closure>>,
+    has_checked_store: Cell<bool>,
 }
 
 /// Who has closed the gate.
@@ -37,6 +41,7 @@ pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>, mut inbox: UnboundedReceiver
     let worker = Rc::new(Worker {
         shard,
         closure: Cell::new(None),
+        has_checked_store: Cell::new(false),
     });
     while let Some(Envelope { request, reply }) = inbox.next().await {
         let response = match request {
@@ -120,10 +125,31 @@ impl<I: Io> Worker<I> {
         if let Some(hold) = self.shard.backup.retention_hold.get() {
             self.hold_retention(hold.index);
         }
+        let copied = match self.check_store().await {
+            Ok(()) => copier::copy(&self.shard, &request).await,
+            Err(obstacle) => {
+                let tasks = request.tasks.iter();
+                let own = tasks.filter(|it| copier::led(&self.shard, &it.sample).is_some());
+                own.map(|it| it.unchanged(Some(obstacle.clone()))).collect()
+            }
+        };
         BackupResponse {
-            copied: copier::copy(&self.shard, &request).await,
+            copied,
             ..BackupResponse::default()
         }
+    }
+
+    /// A broker with wrong settings must put no records into another store.
+    async fn check_store(&self) -> Result<(), Obstacle> {
+        if self.has_checked_store.get() {
+            return Ok(());
+        }
+        let broker = self.shard.broker;
+        let checked = Ownership::new(self.shard.clone()).allows_backup().await;
+        let is_ours =
+            checked.map_err(|error| Obstacle::Store(format!("broker {broker}: {error}")))?;
+        self.has_checked_store.set(is_ours);
+        is_ours.then_some(()).ok_or(Obstacle::Outdated)
     }
 }
 

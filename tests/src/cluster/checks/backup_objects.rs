@@ -1,15 +1,16 @@
-//! No object is deleted that the newest backup needs, and none is left once the backup is off.
+//! No object is deleted that the newest backup needs, and none is left once the backup is deleted.
 
 use std::future::ready;
 use std::ops::Range;
 use std::sync::Arc;
 
+use control_api::backup::BackupDeletion;
 use dataplane::broker::restore::Snapshot;
 use dataplane::io::objects::{Cause, Encode, ObjectStore, StoreFuture};
 use dataplane::io::{Io, Slice};
 
-use crate::cluster::Cluster;
 use crate::cluster::object_store::{Objects, is_of_backup, list, slice_of};
+use crate::cluster::{Cluster, backup};
 
 /// Simulated time within which the store must be clean.
 const SWEEP_MS_MAX: u64 = 60_000;
@@ -28,7 +29,9 @@ pub fn check_complete(objects: &Objects) {
     );
 }
 
+/// Deletes the paused backup, and waits until its objects are gone.
 pub fn check_deleted(cluster: &Cluster) {
+    backup::delete(cluster, BackupDeletion::Everything);
     let objects = &cluster.bucket.as_ref().unwrap().objects;
     let left = || objects.borrow().keys().find(|it| is_of_backup(it)).cloned();
     let deadline = cluster.clients.now().after_ms(SWEEP_MS_MAX);

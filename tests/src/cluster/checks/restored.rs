@@ -44,6 +44,38 @@ pub struct RestoredLog {
     pub committed: Committed,
 }
 
+/// The offset and the value at the end of each partition in the previous restore.
+#[derive(Default)]
+pub struct LastRecords(BTreeMap<Place, (i64, Vec<u8>)>);
+
+impl LastRecords {
+    /// A record that the backup has had stays in it, also if its leader loses it.
+    pub fn check(&mut self, restore: &Restore) {
+        let backup = restore.snapshot.backup().unwrap_or_default();
+        let lost = restore.snapshot.partitions_with_lost_copies();
+        for (place, log) in &restore.logs {
+            let id = id_of(place);
+            let Some(copy) = backup.get(&id).filter(|it| it.behind_since_ms.is_none()) else {
+                continue;
+            };
+            if let Some((offset, value)) = self.0.remove(place) {
+                let found = log.uncommitted.iter().find(|it| it.offset == offset);
+                let is_kept = offset < copy.offsets.end && found.is_none_or(|it| it.value == value);
+                assert!(
+                    is_kept || lost.contains(&id),
+                    "the backup has given up offset {offset} of {place}"
+                );
+            }
+            let last = log
+                .uncommitted
+                .iter()
+                .rfind(|it| copy.offsets.contains(&it.offset));
+            self.0
+                .extend(last.map(|it| (place.clone(), (it.offset, it.value.clone()))));
+        }
+    }
+}
+
 impl Timeline {
     pub fn note(&mut self, work: &Work, now_ms: i64) {
         for place in work.records.places() {
@@ -80,11 +112,7 @@ fn id_of(place: &Place) -> PartitionId {
 impl Restore {
     /// By the clock of the broker that took the cut. 0 if there is none.
     pub fn recovery_point_ms(&self) -> i64 {
-        let Some(partitions) = self.snapshot.backup() else {
-            return 0;
-        };
-        let behind = partitions.values().filter_map(|it| it.behind_since_ms);
-        behind.fold(self.snapshot.taken_ms(), i64::min)
+        self.snapshot.recovery_point_ms().unwrap_or(0)
     }
 
     /// `work` is as it was when the bucket was copied, at `now_ms`.

@@ -1,9 +1,14 @@
 //! The continuous backup. `cluster/checks/restored.rs` has the invariants of a restore.
 
+#[path = "backup/lost_copies.rs"]
+mod lost_copies;
+
+use config_tables::backup::RESTORE_SEQUENCE;
+use control_api::calls::{AlterConfigs, DescribeFailures};
 use control_api::ids::{BrokerId, TopicId};
-use control_api::message::{ConfigResource, NewTopic};
+use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, NewTopic};
 use controlplane::command::MetaCommand;
-use dataplane::io::Io;
+use dataplane::io::{Instant, Io};
 use millrace_tests::cluster::backup::{
     reported_ms, restore_copy, set_interval, wait_for_recovery_point,
 };
@@ -31,6 +36,10 @@ fn backed_up(replicas: i32) -> Rig {
 
 fn wait_for_backup(rig: &Rig) {
     wait_for_recovery_point(&rig.cluster, rig.cluster.clients.wall_clock_ms());
+}
+
+fn is_restoring(rig: &Rig) -> bool {
+    rig.cluster.control.borrow().image().broker_configs[&None].contains_key(RESTORE_SEQUENCE)
 }
 
 fn backup_bytes(rig: &Rig) -> usize {
@@ -159,7 +168,7 @@ fn a_busy_partition_is_backed_up_while_another_stays_unavailable() {
 }
 
 #[test]
-fn the_backup_shrinks_with_its_log_and_goes_when_it_is_turned_off() {
+fn the_backup_shrinks_with_its_log_and_goes_when_it_is_deleted() {
     let mut rig = backed_up(3);
     for _ in 0..20 {
         rig.write(5);
@@ -174,6 +183,8 @@ fn the_backup_shrinks_with_its_log_and_goes_when_it_is_turned_off() {
     rig.cluster = restore_copy(&rig.cluster).0;
     rig.reconnect();
     rig.assert_nothing_lost();
+    wait_for_backup(&rig);
+    rig.wait_until("the restore ends", |rig| !is_restoring(rig));
     set_interval(&rig.cluster, 0);
     backup_objects::check_deleted(&rig.cluster);
     // An upload arrives after the listings have become empty.
@@ -260,4 +271,144 @@ fn a_missing_object_is_uploaded_again() {
     rig.cluster = restore_copy(&rig.cluster).0;
     rig.reconnect();
     rig.assert_nothing_lost();
+}
+
+#[test]
+fn a_merge_that_the_cleaner_forbids_holds_back_no_record() {
+    for_each_seed(1, |seed| {
+        let mut rig = backed_up(1);
+        let backoff = [("log.cleaner.backoff.ms", "100")];
+        (rig.cluster).set_configs(ConfigResource::Broker(None), &backoff);
+        let compaction = [("cleanup.policy", "compact")];
+        for second in 0..40 {
+            // By then the copy has a merged piece and later ones.
+            if second == 18 + seed % 8 {
+                (rig.cluster).set_configs(ConfigResource::Topic(rig.place.id), &compaction);
+            }
+            write_key(&mut rig, "key", Some(b"value"));
+            rig.cluster.pass(1_000);
+            let age_ms = rig.cluster.clients.wall_clock_ms() - reported_ms(&rig.cluster);
+            assert!(second < 5 || age_ms < 5_000, "the backup stalls");
+        }
+    });
+}
+
+#[test]
+fn a_sweep_that_hangs_holds_back_no_round() {
+    let mut rig = backed_up(1);
+    rig.cluster
+        .bucket
+        .as_ref()
+        .unwrap()
+        .hangs_in_sweeps
+        .set(true);
+    for _ in 0..3 {
+        rig.write(1);
+        let written_ms = rig.cluster.clients.wall_clock_ms();
+        rig.cluster.pass(5_000);
+        assert!(reported_ms(&rig.cluster) > written_ms);
+    }
+}
+
+#[test]
+fn a_stalled_backup_is_reported_until_the_store_is_repaired() {
+    let rig = backed_up(3);
+    let subjects = || {
+        let failures = committed::call(&rig.cluster, DescribeFailures).unwrap();
+        Vec::from_iter(failures.into_keys())
+    };
+    wait_for_backup(&rig);
+    let bucket = rig.cluster.bucket.clone().unwrap();
+    bucket.down_until.set(Instant(u64::MAX));
+    rig.cluster.pass(65_000);
+    assert!(subjects().contains(&"backup: was late".to_owned()));
+    bucket.down_until.set(Instant(0));
+    rig.cluster.pass(20_000);
+    assert_eq!(subjects(), [""; 0]);
+}
+
+#[test]
+fn a_paused_backup_outlives_its_brokers_and_continues() {
+    let mut rig = backed_up(3);
+    rig.write(20);
+    wait_for_backup(&rig);
+    set_interval(&rig.cluster, 0);
+    rig.cluster.pass(3_000);
+    let paused_ms = reported_ms(&rig.cluster);
+    rig.write(3);
+    for broker in 1..=3 {
+        rig.stop(broker);
+        rig.cluster.pass(10_000);
+        rig.start(broker);
+    }
+    let (restored, snapshot) = restore_copy(&rig.cluster);
+    assert_eq!(
+        snapshot.recovery_point_ms().unwrap() / 1_000,
+        paused_ms / 1_000
+    );
+    assert_eq!(committed::read(&restored, &rig.place).records.len(), 200);
+    assert_eq!(restored.control.borrow().meta().loss_count(), 1);
+
+    let kept = Vec::from_iter(
+        objects(&rig)
+            .keys()
+            .filter(|it| it.ends_with(".data"))
+            .cloned(),
+    );
+    set_interval(&rig.cluster, 1_000);
+    wait_for_backup(&rig);
+    rig.cluster.pass(10_000);
+    assert!(!kept.is_empty() && kept.iter().all(|it| objects(&rig).contains_key(it)));
+    rig.cluster = restore_copy(&rig.cluster).0;
+    rig.reconnect();
+    rig.assert_nothing_lost();
+    assert_eq!(rig.cluster.control.borrow().meta().loss_count(), 0);
+}
+
+#[test]
+fn a_remote_tier_that_has_overtaken_a_paused_backup_is_restored() {
+    let mut rig = offloaded(0, "2");
+    set_interval(&rig.cluster, 1_000);
+    rig.write(1);
+    wait_for_backup(&rig);
+    set_interval(&rig.cluster, 0);
+    rig.cluster.pass(3_000);
+    rig.write(20);
+    let (end, _) = rig.acknowledged[rig.acknowledged.len() - 100];
+    wait_for_local_start(&rig, &[1, 2, 3], end);
+    rig.cluster.pass(3_000);
+    rig.acknowledged.retain(|(offset, _)| *offset < end);
+    rig.cluster = restore_copy(&rig.cluster).0;
+    rig.reconnect();
+    rig.assert_nothing_lost();
+}
+
+#[test]
+fn no_config_call_ends_a_restore() {
+    let mut rig = backed_up(3);
+    rig.write(20);
+    wait_for_backup(&rig);
+    rig.cluster = restore_copy(&rig.cluster).0;
+    let bucket = rig.cluster.bucket.clone().unwrap();
+    bucket.down_until.set(Instant(u64::MAX));
+    let deletion = ConfigOperation::Delete(RESTORE_SEQUENCE.to_owned());
+    for (operations, replace_all) in [(vec![deletion], false), (Vec::new(), true)] {
+        let change = ConfigChange {
+            resource: ConfigResource::Broker(None),
+            operations,
+            replace_all,
+        };
+        let call = AlterConfigs {
+            changes: vec![change],
+            validate_only: false,
+        };
+        let results = committed::call(&rig.cluster, call).unwrap();
+        assert_eq!(results[0].is_ok(), replace_all);
+        rig.cluster.pass(3_000);
+        assert!(is_restoring(&rig));
+    }
+    bucket.down_until.set(Instant(0));
+    rig.reconnect();
+    rig.assert_nothing_lost();
+    rig.wait_until("the restore ends", |rig| !is_restoring(rig));
 }

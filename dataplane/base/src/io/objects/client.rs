@@ -19,7 +19,7 @@ use object_store::{GetOptions, GetResult, GetResultPayload, ObjectStoreExt, PutM
 use tokio::runtime::{Builder, Runtime};
 
 use super::buffers::BlockBuffers;
-use super::{Cause, Encode, ObjectStore, StoreError, StoreFuture, large_file, transport};
+use super::{Cause, Encode, ObjectStore, StoreError, StoreFuture, large_file, mounted, transport};
 use crate::io::{Buffer, Slice};
 
 /// Short, because the callers retry too, and report a failure only when they see it.
@@ -36,6 +36,8 @@ const DENIALS: [&str; 4] = [
     "InvalidToken",
     "TokenRefreshRequired",
 ];
+/// From a directory and from S3, for a range that starts beyond the end of a truncated object.
+const INVALID_RANGES: [&str; 2] = ["Requested range was invalid", "416 Range Not Satisfiable"];
 const ERROR_CHARS_MAX: usize = 500;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -174,6 +176,23 @@ impl StoreClient {
         }
     }
 
+    /// A write to a directory succeeds only if the right store has the object afterwards.
+    fn run_write<T: Send + 'static>(
+        &self,
+        name: String,
+        write: impl Future<Output = Result<T, StoreError>> + Send + 'static,
+    ) -> StoreFuture<T> {
+        let root = self.directory.clone();
+        self.run(async move {
+            is_in_directory(root.as_ref(), &name).await?;
+            let written = write.await?;
+            if is_in_directory(root.as_ref(), &name).await? == Some(false) {
+                return Err(remounted(&name));
+            }
+            Ok(written)
+        })
+    }
+
     /// Dropping the returned future cancels the request.
     fn run<T: Send + 'static>(
         &self,
@@ -268,7 +287,7 @@ impl ObjectStore for StoreClient {
         let store = self.store.clone();
         let directory = (self.directory.as_ref()).filter(|_| bytes.len() > large_file::FLUSH_BYTES);
         let path = directory.map(|it| it.join(&name));
-        self.run(async move {
+        self.run_write(name.clone(), async move {
             if let Some(path) = path {
                 let bytes = bytes.clone();
                 let written = tokio::task::spawn_blocking(move || large_file::write(&path, &bytes));
@@ -287,7 +306,7 @@ impl ObjectStore for StoreClient {
 
     fn put_encoded(&self, name: String, encode: Encode) -> StoreFuture<usize> {
         let store = self.store.clone();
-        self.run(async move {
+        self.run_write(name.clone(), async move {
             let bytes = tokio::task::spawn_blocking(encode).await;
             let bytes = bytes.map_err(|error| Cause::Unavailable.error(error))?;
             let length = bytes.len();
@@ -298,7 +317,7 @@ impl ObjectStore for StoreClient {
 
     fn create(&self, name: String, bytes: Vec<u8>) -> StoreFuture<()> {
         let store = self.store.clone();
-        self.run(async move {
+        self.run_write(name.clone(), async move {
             match (store.put_opts(&name.into(), bytes.into(), PutMode::Create.into())).await {
                 Ok(_) | Err(object_store::Error::AlreadyExists { .. }) => Ok(()),
                 Err(error) => Err(convert(error)),
@@ -308,13 +327,21 @@ impl ObjectStore for StoreClient {
 
     fn get(&self, name: String, range: Option<Range<u64>>) -> StoreFuture<Slice> {
         let (store, buffers) = (self.store.clone(), self.buffers.clone());
+        let root = self.directory.clone();
         self.run(async move {
             let options = GetOptions {
                 range: range.map(Into::into),
                 ..GetOptions::default()
             };
             let found = store.get_opts(&name.as_str().into(), options).await;
-            let found = found.map_err(convert)?;
+            let found = found.map_err(convert);
+            // The caller may give up the records of a missing object.
+            if found.as_ref().is_err_and(|it| it.cause == Cause::NotFound)
+                && is_in_directory(root.as_ref(), &name).await? == Some(true)
+            {
+                return Err(remounted(&name));
+            }
+            let found = found?;
             let bytes = found.range.end.saturating_sub(found.range.start);
             if bytes > GET_BYTES_MAX {
                 return Err(Cause::Corrupt.error(format!("{name} is too large")));
@@ -352,6 +379,20 @@ impl ObjectStore for StoreClient {
             failures.pop().map_or(Ok(()), Err)
         })
     }
+}
+
+/// `None` for S3, and for an object of no cluster.
+async fn is_in_directory(root: Option<&PathBuf>, name: &str) -> Result<Option<bool>, StoreError> {
+    let Some(root) = root.cloned() else {
+        return Ok(None);
+    };
+    let name = name.to_owned();
+    let checked = tokio::task::spawn_blocking(move || mounted::has_object(&root, &name)).await;
+    checked.map_err(|error| Cause::Unavailable.error(error))?
+}
+
+fn remounted(name: &str) -> StoreError {
+    Cause::Unavailable.error(format!("the store has changed during a request for {name}"))
 }
 
 /// The buffer has room for the range that was found.
@@ -406,6 +447,7 @@ fn convert(error: object_store::Error) -> StoreError {
         | object_store::Error::Unauthenticated { .. } => Cause::Denied,
         // The crate does not classify these, nor the errors of listings.
         _ if DENIALS.iter().any(|it| text.contains(it)) => Cause::Denied,
+        _ if INVALID_RANGES.iter().any(|it| text.contains(it)) => Cause::Corrupt,
         _ => Cause::Unavailable,
     };
     cause.error(without_body(&text))
@@ -423,6 +465,7 @@ fn without_body(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::executor::block_on;
 
     #[test]
     fn a_missing_bucket_is_no_missing_object_and_an_expired_token_is_a_denial() {
@@ -453,6 +496,27 @@ mod tests {
         ] {
             assert_eq!(convert(error).cause, cause);
         }
+    }
+
+    #[test]
+    fn a_directory_without_its_owner_takes_no_object_and_lacks_none() {
+        let root = std::env::temp_dir().join(format!("millrace-mounted-{}", std::process::id()));
+        std::fs::create_dir(&root).unwrap();
+        let config = StoreConfig::Directory(root.clone());
+        let store = StoreClient::open(&config, StoreThreads::FEW).unwrap();
+        let cause = |result: Result<(), StoreError>| result.err().map(|it| it.cause);
+        let create = |name: &str| cause(block_on(store.create(name.into(), b"ours".into())));
+        let get = |name: &str, range| cause(block_on(store.get(name.into(), range)).map(drop));
+        assert_eq!(create("ours/claims/1"), Some(Cause::Unavailable));
+        assert_eq!(get("ours/claims/1", None), Some(Cause::Unavailable));
+        assert_eq!(std::fs::read_dir(&root).unwrap().count(), 0);
+
+        assert_eq!(create("owner"), None);
+        assert_eq!(create("theirs/claims/1"), Some(Cause::Unavailable));
+        assert_eq!(get("ours/claims/1", None), Some(Cause::NotFound));
+        assert_eq!(create("ours/claims/1"), None);
+        assert_eq!(get("ours/claims/1", Some(4..8)), Some(Cause::Corrupt));
+        std::fs::remove_dir_all(root).unwrap();
     }
 
     #[test]

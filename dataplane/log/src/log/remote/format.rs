@@ -128,6 +128,20 @@ impl Entry {
     pub fn end(&self) -> Offset {
         Offset(self.extent.end)
     }
+
+    /// Whether these bytes are the data object, as far as the records from `start` on need it.
+    pub fn is_intact(&self, object: &[u8], start: Offset) -> bool {
+        let footer = object.get(self.extent.bytes as usize..);
+        let footer = footer.and_then(|it| it.get(..self.index_bytes as usize));
+        let Some(Ok(index)) = footer.map(ObjectIndex::decode) else {
+            return false;
+        };
+        let mut needed = index.positions().filter(|(_, block)| block.end > start);
+        needed.all(|(position, block)| {
+            let bytes = object.get(position as usize..position as usize + block.bytes as usize);
+            bytes.is_some_and(|it| crc32c::crc32c(it) == block.crc)
+        })
+    }
 }
 
 /// Entries are in the order of their offsets, and the objects follow those of the pages.

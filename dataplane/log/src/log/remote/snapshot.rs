@@ -19,9 +19,8 @@ use control_api::secret::Secret;
 use control_api::tiering::{ObjectId, OffsetPage, StoreClaim};
 use process_support::parse::without_bom;
 
+pub use crate::io::objects::OWNER;
 use crate::log::format::codec::{CodecError, Decoder, Encoder};
-
-pub const OWNER: &str = "owner";
 
 const CLAIM_MAGIC: u32 = u32::from_be_bytes(*b"MRTC");
 const IMAGE_MAGIC: u32 = u32::from_be_bytes(*b"MRTS");

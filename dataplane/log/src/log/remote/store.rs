@@ -1,6 +1,7 @@
 //! A shard's requests to the object store, with timeouts, rate limits, metrics and a log line for failures.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::ops::Range;
 use std::rc::Rc;
@@ -21,6 +22,11 @@ const TRANSFER_MS_MAX: u64 = 3_600_000;
 /// A request that waits for its rate notices a new one after this long.
 const RATE_REVIEW_MS: u64 = 1_000;
 
+/// A store counts as repaired once no request has failed for this long.
+const QUIET_MS: u64 = 5_000;
+/// Other requests say nothing about a missing or corrupt object.
+const LOST_OBJECT_QUIET_MS: u64 = 90_000;
+
 pub struct Store<I: Io> {
     io: I,
     objects: Option<Rc<dyn ObjectStore>>,
@@ -29,6 +35,16 @@ pub struct Store<I: Io> {
     pub read_rate: Rate,
     failure_lines: LogLimit,
     last_failure: Cell<Option<StoreError>>,
+    outage: RefCell<Option<Outage>>,
+}
+
+/// What has to happen before a store that has failed counts as repaired.
+#[derive(Default)]
+struct Outage {
+    /// Each must succeed. Reads are not among them, because nobody may need another.
+    operations: BTreeSet<&'static str>,
+    has_success: bool,
+    quiet_until: Instant,
 }
 
 /// A limit in bytes per second. A request may start once those before it are paid for.
@@ -89,6 +105,7 @@ impl<I: Io> Store<I> {
             read_rate: Rate::default(),
             failure_lines: LogLimit::default(),
             last_failure: Cell::default(),
+            outage: RefCell::default(),
         }
     }
 
@@ -99,6 +116,21 @@ impl<I: Io> Store<I> {
     /// The last failure since the previous call.
     pub fn take_failure(&self) -> Option<StoreError> {
         self.last_failure.take()
+    }
+
+    /// Whether the store has been repaired since the previous call.
+    pub fn take_repair(&self) -> bool {
+        let is_over = |it: &mut Outage| {
+            it.operations.is_empty() && it.has_success && self.io.now() >= it.quiet_until
+        };
+        self.outage.borrow_mut().take_if(is_over).is_some()
+    }
+
+    pub fn note_success(&self, operation: &'static str) {
+        if let Some(outage) = &mut *self.outage.borrow_mut() {
+            outage.operations.remove(operation);
+            outage.has_success = true;
+        }
     }
 
     pub async fn put(
@@ -188,10 +220,28 @@ impl<I: Io> Store<I> {
         let deadline = self.io.now().after_ms(timeout_ms);
         let result = select::until(&self.io, deadline, request(&**objects)).await;
         let late = || Err(Cause::Unavailable.error(format!("no response in {timeout_ms} ms")));
-        (result.unwrap_or_else(late)).map_err(|error| self.report(operation, error))
+        let result = result.unwrap_or_else(late);
+        let result = result.inspect(|_| self.note_success(operation));
+        result.map_err(|error| self.report(operation, error))
     }
 
-    pub fn report(&self, operation: &str, error: StoreError) -> StoreError {
+    fn note_failure(&self, operation: &'static str, cause: Cause) {
+        let mut outage = self.outage.borrow_mut();
+        let outage = outage.get_or_insert_default();
+        let is_read = matches!(operation, "get" | "list");
+        let is_lost_object = is_read && matches!(cause, Cause::NotFound | Cause::Corrupt);
+        let quiet_ms = if is_lost_object {
+            LOST_OBJECT_QUIET_MS
+        } else {
+            QUIET_MS
+        };
+        outage.operations.extend((!is_read).then_some(operation));
+        outage.has_success = false;
+        outage.quiet_until = outage.quiet_until.max(self.io.now().after_ms(quiet_ms));
+    }
+
+    pub fn report(&self, operation: &'static str, error: StoreError) -> StoreError {
+        self.note_failure(operation, error.cause);
         let cause = error.cause.name();
         self.metrics.errors.with_label_values(&[cause]).inc();
         if let Some(suppressed) = self.failure_lines.allow(self.io.now()) {

@@ -11,8 +11,8 @@ use futures::stream::{self, Stream, StreamExt};
 use super::format::{Directory, Entry, Kind, ObjectIndex};
 use super::source::BatchSource;
 use super::tier::RemoteTier;
-use crate::io::Io;
 use crate::io::objects::StoreError;
+use crate::io::{Instant, Io};
 use crate::log::handle::Log;
 use crate::log::types::{Offset, ReadError};
 use crate::task::pace::give_way;
@@ -82,8 +82,28 @@ pub fn upload<'a, I: Io>(
     sequence: u64,
     offsets: Range<Offset>,
 ) -> impl Stream<Item = Result<Entry, UploadError>> + 'a {
+    upload_until(
+        tier,
+        source,
+        directory,
+        sequence,
+        offsets,
+        Instant(u64::MAX),
+    )
+}
+
+/// As [`upload`]. After `deadline` it starts no further object.
+pub fn upload_until<'a, I: Io>(
+    tier: &'a RemoteTier<I>,
+    source: &'a BatchSource<'a, I>,
+    directory: &'a Directory,
+    sequence: u64,
+    offsets: Range<Offset>,
+    deadline: Instant,
+) -> impl Stream<Item = Result<Entry, UploadError>> + 'a {
     let log = source.log();
-    let (end, deadline) = (offsets.end, tier.io.now().after_ms(UPLOAD_MS_MAX));
+    let end = offsets.end;
+    let deadline = deadline.min(tier.io.now().after_ms(UPLOAD_MS_MAX));
     let objects = stream::unfold(offsets.start, move |from| async move {
         if from >= end || from > offsets.start && tier.io.now() >= deadline {
             return None;

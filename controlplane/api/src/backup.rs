@@ -1,0 +1,134 @@
+//! What the metadata says about the continuous backup (feature level 12).
+//!
+//! Only brokers reach the object store. So operators' requests wait here for the backup's
+//! coordinator, which reports what the store has after each snapshot.
+
+use crate::ids::{BrokerId, TopicId};
+use crate::message::NewTopic;
+use crate::tiering::ObjectId;
+use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The most topics with lost copies that a summary lists. The others follow once those are gone.
+pub const LOST_TOPICS_MAX: usize = 1_000;
+/// A loaded partition's first leader epoch is so far above the last one of its source.
+pub const LOAD_EPOCH_MARGIN: i32 = 10_000;
+
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupImage {
+    /// The claim whose snapshot `summary` describes.
+    pub sequence: u64,
+    /// `None` if the store has no backup.
+    pub summary: Option<BackupSummary>,
+    /// Those that the coordinator has not carried out, each with the index of its command.
+    pub deletions: Vec<(u64, BackupDeletion)>,
+    /// By the new topic. One that has finished stays until the next one begins.
+    pub loads: BTreeMap<TopicId, TopicLoad>,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupSummary {
+    /// 0 until the first copy of every partition is complete.
+    pub recovery_point_ms: i64,
+    pub partitions: u64,
+    /// Without the lost copies.
+    pub bytes: u64,
+    pub lost: BTreeMap<TopicId, LostCopies>,
+}
+
+/// The copies of a topic's partitions that the backup keeps because their leaders lost records.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LostCopies {
+    pub count: u64,
+    pub bytes: u64,
+    /// The metadata index at which the newest one was kept.
+    pub index: u64,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub enum BackupDeletion {
+    Everything,
+    /// Those kept after `index_max` stay, because the operator has not seen them.
+    LostCopies {
+        topics: Vec<TopicId>,
+        index_max: u64,
+    },
+}
+
+/// A new topic that gets the backup's records of another one.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct TopicLoad {
+    pub source: TopicId,
+    /// `None` for all. The others stay empty.
+    pub partitions: Option<Vec<u32>>,
+    /// `None` until the coordinator has chosen the copies.
+    pub plan: Option<LoadPlan>,
+    pub is_finished: bool,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LoadPlan {
+    /// Names the catalog of the new topic's partitions.
+    pub object: ObjectId,
+    pub bytes: u64,
+    /// How many partitions get a lost copy. The others get the current one.
+    pub lost_copies: u64,
+    /// That of the oldest copy, or 0 if one is incomplete.
+    pub recovery_point_ms: i64,
+}
+
+/// What a stored snapshot has.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct BackupReport {
+    pub sequence: u64,
+    /// It reflects the deletions up to this metadata index.
+    pub index: u64,
+    pub summary: Option<BackupSummary>,
+    pub plans: BTreeMap<TopicId, LoadPlan>,
+}
+
+/// New variants go last.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
+pub enum BackupChange {
+    Report(BackupReport),
+    Delete(BackupDeletion),
+    /// Creates the topic, whose partitions serve once they are loaded.
+    BeginLoad {
+        topic: NewTopic,
+        source: TopicId,
+        partitions: Option<Vec<u32>>,
+    },
+    FinishLoad(TopicId),
+    /// Every partition of a restored cluster is loaded.
+    FinishRestore {
+        sequence: u64,
+    },
+    /// A load has found an object missing or corrupt.
+    RecordLoss {
+        broker: BrokerId,
+        topic: TopicId,
+        partition: u32,
+    },
+}
+
+impl BackupImage {
+    pub fn unfinished_loads(&self) -> impl Iterator<Item = (&TopicId, &TopicLoad)> {
+        self.loads.iter().filter(|(_, it)| !it.is_finished)
+    }
+
+    pub fn unfinished_load(&self, topic: TopicId) -> Option<&TopicLoad> {
+        self.loads.get(&topic).filter(|it| !it.is_finished)
+    }
+
+    /// Whether an operator waits for the coordinator.
+    pub fn has_requests(&self) -> bool {
+        !self.deletions.is_empty() || self.unfinished_loads().next().is_some()
+    }
+
+    /// The summary, unless the backup is being deleted.
+    pub fn restorable(&self) -> Option<&BackupSummary> {
+        let mut deletions = self.deletions.iter();
+        let is_deleted = deletions.any(|(_, it)| *it == BackupDeletion::Everything);
+        self.summary.as_ref().filter(|_| !is_deleted)
+    }
+}

@@ -1,0 +1,171 @@
+//! Stores what the backup's coordinator reports, and what operators ask of it (feature level 12).
+
+use super::{Change, partition, storage_health, topics};
+use control_api::backup::{
+    BackupChange, BackupDeletion, BackupImage, BackupReport, LOAD_EPOCH_MARGIN, TopicLoad,
+};
+use control_api::ids::{LeaderEpoch, TopicId};
+use control_api::image::{MetadataEvent, PartitionRecord};
+use control_api::message::{ControlError, NewTopic};
+use control_api::replica_state::ReplicaState;
+use control_api::storage_health::LossCause;
+
+const RESTORE_SEQUENCE: &str = "backup.restore.sequence";
+/// Of the loads, and of the deletions. Every event about the backup carries them all.
+const REQUESTS_MAX: usize = 16;
+
+pub(super) fn apply(change: &mut Change, wanted: &BackupChange) -> Result<(), ControlError> {
+    let mut backup = change.image.backup.clone();
+    match wanted {
+        BackupChange::Report(report) => accept_report(&mut backup, report),
+        BackupChange::Delete(deletion) => request_deletion(&mut backup, change.at.index, deletion)?,
+        BackupChange::BeginLoad {
+            topic,
+            source,
+            partitions,
+        } => {
+            let load = TopicLoad {
+                source: *source,
+                partitions: partitions.clone(),
+                plan: None,
+                is_finished: false,
+            };
+            begin_load(change, &mut backup, topic, load)?;
+        }
+        BackupChange::FinishLoad(topic) => {
+            if let Some(load) = backup.loads.get_mut(topic) {
+                load.is_finished = true;
+            }
+        }
+        BackupChange::FinishRestore { sequence } => finish_restore(change, *sequence),
+        BackupChange::RecordLoss {
+            broker,
+            topic,
+            partition: number,
+        } => {
+            let place = (*topic, *number);
+            partition(change.image, place).ok_or(ControlError::UnknownTopic)?;
+            storage_health::record_loss(change, place, *broker, LossCause::IncompleteBackup);
+        }
+    }
+    if backup != change.image.backup {
+        change.push(MetadataEvent::BackupChanged(backup));
+    }
+    Ok(())
+}
+
+/// A log that has lost records before its end does not diverge from its copy, so the coordinator
+/// cannot see that loss by itself.
+pub(super) fn note_loss(change: &mut Change, (topic, partition): (TopicId, u32), cause: LossCause) {
+    let may_have_gaps = match cause {
+        LossCause::DamagedFiles | LossCause::DamagedLeader | LossCause::DamagedHolders => true,
+        LossCause::OlderCopy
+        | LossCause::OtherDisk
+        | LossCause::UncleanElection
+        | LossCause::IncompleteBackup => false,
+    };
+    if !may_have_gaps || change.image.backup.summary.is_none() {
+        return;
+    }
+    let known = change.image.replica_state(topic, partition);
+    let state = ReplicaState {
+        damage_index: change.at.index,
+        ..known.cloned().unwrap_or_default()
+    };
+    change.push(MetadataEvent::ReplicaStateChanged {
+        topic,
+        partition,
+        state,
+    });
+}
+
+fn accept_report(backup: &mut BackupImage, report: &BackupReport) {
+    if report.sequence < backup.sequence {
+        return;
+    }
+    backup.sequence = report.sequence;
+    backup.summary.clone_from(&report.summary);
+    backup.deletions.retain(|(index, _)| *index > report.index);
+    for (topic, plan) in &report.plans {
+        if let Some(load) = backup.loads.get_mut(topic) {
+            load.plan = Some(*plan);
+        }
+    }
+}
+
+fn request_deletion(
+    backup: &mut BackupImage,
+    index: u64,
+    deletion: &BackupDeletion,
+) -> Result<(), ControlError> {
+    if backup.summary.is_none() || backup.deletions.iter().any(|(_, it)| it == deletion) {
+        return Ok(());
+    }
+    if backup.unfinished_loads().next().is_some() {
+        return refuse("a topic is being loaded from it");
+    }
+    if backup.deletions.len() >= REQUESTS_MAX {
+        return refuse("the brokers have not carried out the earlier deletions");
+    }
+    backup.deletions.push((index, deletion.clone()));
+    Ok(())
+}
+
+fn begin_load(
+    change: &mut Change,
+    backup: &mut BackupImage,
+    new: &NewTopic,
+    load: TopicLoad,
+) -> Result<(), ControlError> {
+    if change.image.topics.contains_key(&new.id) {
+        return Ok(());
+    }
+    if backup.restorable().is_none() {
+        return refuse("the cluster has no backup");
+    }
+    if backup.unfinished_loads().count() >= REQUESTS_MAX {
+        return refuse("too many topics are being loaded; wait for one of them");
+    }
+    let source = change.image.topics.get(&load.source);
+    let source = source.ok_or(ControlError::UnknownTopic)?;
+    let raised =
+        |it: &PartitionRecord| LeaderEpoch(it.leader_epoch.0.saturating_add(LOAD_EPOCH_MARGIN));
+    let epochs = Vec::from_iter(source.partitions.iter().map(raised));
+    let topic = topics::create_in_epochs(change, new, &epochs)?;
+    for (number, _) in (0..).zip(&topic.partitions) {
+        clear_isr(change, (topic.id, number));
+    }
+    if backup.loads.len() >= REQUESTS_MAX {
+        backup.loads.retain(|_, it| !it.is_finished);
+    }
+    backup.loads.insert(topic.id, load);
+    Ok(())
+}
+
+/// As in a restored cluster, a follower joins the ISR only once it has the loaded records.
+fn clear_isr(change: &mut Change, place: (TopicId, u32)) {
+    let replicated = change.partition(place);
+    let Some(mut known) = replicated.filter(|it| it.record.replicas.len() > 1) else {
+        return;
+    };
+    known.record.leader = None;
+    known.record.in_sync.clear();
+    known.record.partition_epoch.0 += 1;
+    known.reserve.eligible.clear();
+    change.push_partition(place, known);
+}
+
+fn finish_restore(change: &mut Change, sequence: u64) {
+    let known = change.image.broker_configs.get(&None);
+    let mut configs = known.cloned().unwrap_or_default();
+    if configs.remove(RESTORE_SEQUENCE) == Some(sequence.to_string()) {
+        change.push(MetadataEvent::BrokerConfigsChanged {
+            broker: None,
+            configs,
+        });
+    }
+}
+
+fn refuse(reason: &str) -> Result<(), ControlError> {
+    Err(ControlError::InvalidRequest(reason.to_owned()))
+}

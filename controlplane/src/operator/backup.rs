@@ -1,0 +1,344 @@
+//! Deletes the continuous backup, loads a topic from it, and finds what `status` says about it.
+
+use super::answers::{Answer, Form};
+use super::health::{some, topic_name};
+use super::partition_health::Findings;
+use super::time::format_time;
+use super::waiting::{ASK_TIME_MAX, metadata};
+use anyhow::{Context, bail, ensure};
+use config_tables::backup::{BackupConfig, INTERVAL_MS};
+use control_api::backup::{BackupChange, BackupDeletion, BackupSummary, LoadPlan};
+use control_api::calls::{ChangeBackup, DeleteTopics, DescribeReplicaHealth, DescribeStorage};
+use control_api::client::ControlClient;
+use control_api::ids::TopicId;
+use control_api::image::{MetadataImage, TopicRecord};
+use control_api::level::Level;
+use control_api::message::NewTopic;
+use control_api::storage_health::LossCause;
+use serde_json::json;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Each look fetches the whole metadata.
+const LOOK_PAUSE: Duration = Duration::from_millis(500);
+/// The subjects under which the controllers show these reports.
+const LATE: &str = "backup: was late";
+const CATCHING_UP: &str = "backup: was catching up";
+
+/// What `restore-topic` is asked for.
+pub struct TopicRestoreRequest<'a> {
+    pub name: &'a str,
+    pub new_name: &'a str,
+    /// Whether to use the backup although the topic has lost nothing.
+    pub from_backup: bool,
+    /// `None` for all.
+    pub partitions: Option<Vec<u32>>,
+    pub wait: Duration,
+}
+
+/// A deletion that waits for the operator's confirmation.
+pub struct PlannedDeletion {
+    deletion: BackupDeletion,
+    bytes: u64,
+    description: String,
+}
+
+impl PlannedDeletion {
+    /// Of the whole backup, or only of the lost copies: those of one topic, or of all.
+    pub async fn new(
+        client: &ControlClient,
+        only_lost: bool,
+        topic: Option<&str>,
+    ) -> anyhow::Result<Self> {
+        let image = metadata(client).await?;
+        let summary = summary(&image)?;
+        let mut lost = summary.lost.clone();
+        if let Some(name) = topic {
+            let topic = image.topic(name);
+            let topic = topic.with_context(|| format!("topic {name} does not exist"))?;
+            lost.retain(|id, _| *id == topic.id);
+        }
+        let lost_bytes: u64 = lost.values().map(|it| it.bytes).sum();
+        let names = Vec::from_iter(lost.keys().map(|id| topic_name(&image, *id)));
+        let copies = format!(
+            "the only copies of records that {} lost ({})",
+            some(&names),
+            size(lost_bytes)
+        );
+        if only_lost {
+            let index_max = lost.values().map(|it| it.index).max();
+            let deletion = BackupDeletion::LostCopies {
+                index_max: index_max.context("the backup has no such lost copies")?,
+                topics: lost.into_keys().collect(),
+            };
+            return Ok(PlannedDeletion {
+                deletion,
+                bytes: lost_bytes,
+                description: copies,
+            });
+        }
+        ensure!(
+            config(&image).interval_ms.is_none(),
+            "the backup is in use; pause it first with `millrace cluster config --set {INTERVAL_MS}=0`"
+        );
+        let mut description = format!(
+            "the backup of {} partitions ({}, {})",
+            summary.partitions,
+            size(summary.bytes),
+            describe_point(summary.recovery_point_ms)
+        );
+        if !lost.is_empty() {
+            description += &format!(", and {copies}");
+        }
+        Ok(PlannedDeletion {
+            deletion: BackupDeletion::Everything,
+            bytes: summary.bytes + lost_bytes,
+            description,
+        })
+    }
+
+    pub fn description(&self) -> &str {
+        &self.description
+    }
+
+    /// Returns once the store's newest snapshot no longer has it.
+    pub async fn run(
+        self,
+        client: &ControlClient,
+        wait: Duration,
+        form: Form,
+    ) -> anyhow::Result<Answer> {
+        let call = ChangeBackup(BackupChange::Delete(self.deletion));
+        let requested = client.call(call, ASK_TIME_MAX).await;
+        requested.context("cannot delete the backup")?;
+        let is_done = |image: &MetadataImage| image.backup.deletions.is_empty();
+        wait_for(client, wait, "the deletion", is_done).await?;
+        let text = match form {
+            Form::Json => format!("{:#}\n", json!({ "deleted_bytes": self.bytes })),
+            Form::Table => format!(
+                "deleted {}; the brokers remove the objects after their tiered_delete_delay\n",
+                self.description
+            ),
+        };
+        Ok(Answer {
+            text,
+            healthy: true,
+        })
+    }
+}
+
+/// Whether the cluster has a backup, and the topic has lost records or has corrupt ones.
+pub(super) async fn needs_backup(
+    client: &ControlClient,
+    image: &MetadataImage,
+    topic: TopicId,
+) -> anyhow::Result<bool> {
+    let Some(summary) = image.backup.restorable() else {
+        return Ok(false);
+    };
+    let losses = client.call(DescribeStorage, ASK_TIME_MAX).await?.losses;
+    let unhealthy = client.call(DescribeReplicaHealth(None), ASK_TIME_MAX);
+    let unhealthy = unhealthy.await?;
+    Ok(summary.lost.contains_key(&topic)
+        || losses.iter().any(|(id, ..)| *id == topic)
+        || unhealthy.iter().any(|it| it.topic == topic))
+}
+
+/// Creates a topic with the backup's records of a topic that exists, and waits until it is loaded.
+pub(super) async fn load_topic(
+    client: &ControlClient,
+    image: &MetadataImage,
+    request: &TopicRestoreRequest<'_>,
+    form: Form,
+) -> anyhow::Result<Answer> {
+    let new_name = request.new_name;
+    summary(image)?;
+    let source = image.topic(request.name).context("it does not exist")?;
+    let is_loading =
+        |id| (image.backup.unfinished_load(id)).is_some_and(|it| it.source == source.id);
+    let id = match image.topic(new_name) {
+        Some(topic) if is_loading(topic.id) => topic.id,
+        Some(_) => bail!("topic {new_name} exists; choose another name with --as"),
+        None => begin_load(client, source, request).await?,
+    };
+    let is_done = |image: &MetadataImage| image.backup.unfinished_load(id).is_none();
+    let image = wait_for(client, request.wait, "the load", is_done).await?;
+    ensure!(image.topics.contains_key(&id), "{new_name} was deleted");
+    let plan = image.backup.loads.get(&id).and_then(|it| it.plan);
+    let plan = plan.context("the load has ended, but its result is no longer known")?;
+    if plan.bytes == 0 {
+        let deletion = DeleteTopics { topics: vec![id] };
+        client.call(deletion, ASK_TIME_MAX).await?;
+        bail!("the backup has no records of it");
+    }
+    let losses = client.call(DescribeStorage, ASK_TIME_MAX).await?.losses;
+    let gaps = losses
+        .iter()
+        .filter(|(topic, _, loss)| *topic == id && loss.cause == LossCause::IncompleteBackup);
+    let gaps = gaps.count();
+    let partitions = source.partitions.len();
+    let object = json!({
+        "topic": new_name,
+        "partitions": partitions,
+        "bytes": plan.bytes,
+        "lost_copies": plan.lost_copies,
+        "incomplete_partitions": gaps,
+    });
+    Ok(Answer {
+        text: match form {
+            Form::Json => format!("{object:#}\n"),
+            Form::Table => describe_load(new_name, partitions, plan, gaps),
+        },
+        healthy: gaps == 0,
+    })
+}
+
+async fn begin_load(
+    client: &ControlClient,
+    source: &TopicRecord,
+    request: &TopicRestoreRequest<'_>,
+) -> anyhow::Result<TopicId> {
+    let count = source.partitions.len();
+    let mut numbers = request.partitions.iter().flatten();
+    if let Some(number) = numbers.find(|it| **it as usize >= count) {
+        bail!("it has no partition {number}");
+    }
+    // Retention would delete old records before anybody has read them.
+    let mut configs = source.configs.clone();
+    configs.retain(|name, _| !name.starts_with("remote.") && !name.starts_with("local.retention."));
+    for name in ["retention.ms", "retention.bytes"] {
+        configs.insert(name.to_owned(), "-1".to_owned());
+    }
+    // A reassignment adds replicas for a while.
+    let replicas = source.partitions.iter().map(|it| it.replicas.len()).min();
+    let topic = NewTopic {
+        name: request.new_name.to_owned(),
+        id: TopicId::random(rand::random),
+        partitions: i32::try_from(count)?,
+        replication_factor: i16::try_from(replicas.unwrap_or(1))?,
+        assignment: Vec::new(),
+        configs,
+    };
+    let id = topic.id;
+    let change = BackupChange::BeginLoad {
+        topic,
+        source: source.id,
+        partitions: request.partitions.clone(),
+    };
+    client.call(ChangeBackup(change), ASK_TIME_MAX).await?;
+    Ok(id)
+}
+
+fn describe_load(name: &str, partitions: usize, plan: LoadPlan, gaps: usize) -> String {
+    let mut text = format!(
+        "restored topic {name} with {partitions} partitions from the backup ({}, {}); its retention is unlimited\n",
+        size(plan.bytes),
+        describe_point(plan.recovery_point_ms)
+    );
+    if plan.lost_copies > 0 {
+        let count = plan.lost_copies;
+        text += &format!("{count} partitions are as they were before they lost records\n");
+    }
+    text += "not restored: the records that are only in tiered storage, and the groups' committed offsets\n";
+    if gaps > 0 {
+        text += &format!(
+            "data loss: {gaps} partitions have gaps, because objects of the backup are missing or corrupt\n"
+        );
+    }
+    text
+}
+
+async fn wait_for(
+    client: &ControlClient,
+    wait: Duration,
+    what: &str,
+    is_done: impl Fn(&MetadataImage) -> bool,
+) -> anyhow::Result<MetadataImage> {
+    let deadline = Instant::now() + wait;
+    loop {
+        let image = metadata(client).await?;
+        if is_done(&image) {
+            return Ok(image);
+        }
+        ensure!(
+            Instant::now() < deadline,
+            "{what} has not ended yet, and continues; `millrace status` shows what it waits for"
+        );
+        sleep(LOOK_PAUSE).await;
+    }
+}
+
+/// Sorts the failures that brokers have reported, and adds what the metadata says.
+pub(super) fn find(image: &MetadataImage, reported: Vec<String>) -> Findings {
+    // A first copy may take long. It is a problem only if it does not advance.
+    let is_catching_up = reported.iter().any(|it| it.starts_with(CATCHING_UP));
+    let is_stalled = |line: &String| line.starts_with(LATE) && !is_catching_up;
+    let (mut problems, mut warnings): (Vec<_>, Vec<_>) = reported.into_iter().partition(is_stalled);
+    let config = config(image);
+    if config.restore_sequence.is_some() {
+        let text = "the restore has not ended: brokers are loading records from the backup";
+        problems.push(text.to_owned());
+    }
+    for (topic, _) in image.backup.unfinished_loads() {
+        let name = topic_name(image, *topic);
+        warnings.push(format!(
+            "loading: topic {name} waits for records from the backup"
+        ));
+    }
+    let Some(summary) = image.backup.restorable() else {
+        return Findings { problems, warnings };
+    };
+    if config.interval_ms.is_none() {
+        warnings.push(format!(
+            "backup paused: it gets no new records ({}); set {INTERVAL_MS} to resume it, or run `millrace delete-backup`",
+            describe_point(summary.recovery_point_ms)
+        ));
+    }
+    if !summary.lost.is_empty() {
+        let names = Vec::from_iter(summary.lost.keys().map(|id| topic_name(image, *id)));
+        warnings.push(format!(
+            "lost copies: the backup keeps records that {} lost; load them with `millrace restore-topic TOPIC --as NAME`, or run `millrace delete-backup --lost`",
+            some(&names)
+        ));
+    }
+    Findings { problems, warnings }
+}
+
+fn config(image: &MetadataImage) -> BackupConfig {
+    BackupConfig::resolve(image.broker_configs.get(&None))
+}
+
+fn summary(image: &MetadataImage) -> anyhow::Result<&BackupSummary> {
+    let needed = Level::SAFE_DEFAULTS;
+    ensure!(
+        image.feature_level >= needed,
+        "this needs feature level {needed}; run `millrace features --raise {needed}`"
+    );
+    let summary = image.backup.summary.as_ref();
+    summary.context("the brokers have reported no backup")
+}
+
+pub(super) fn describe_point(recovery_point_ms: i64) -> String {
+    match recovery_point_ms {
+        0 => "first copy incomplete".to_owned(),
+        ms => format!("recovery point {}", format_time(ms - ms % 1_000)),
+    }
+}
+
+fn size(bytes: u64) -> String {
+    format!("{} MiB", bytes.div_ceil(1 << 20))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_backup_is_a_problem_unless_its_first_copy_advances() {
+        let image = MetadataImage::default();
+        let late = format!("{LATE} 1 s ago: no backup is known to be complete");
+        assert_eq!(find(&image, vec![late.clone()]).problems, [late.clone()]);
+        let advancing = find(&image, vec![late, format!("{CATCHING_UP} 2 s ago")]);
+        assert_eq!((advancing.problems.len(), advancing.warnings.len()), (0, 2));
+    }
+}

@@ -1,0 +1,82 @@
+//! Deletes old snapshots and their claims.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use anyhow::{Result, bail};
+
+use super::ownership::{Ownership, StoreState};
+use crate::io::Io;
+use crate::io::objects::StoreError;
+use crate::log::remote::snapshot::{claims_directory, parse_sequence, snapshots_directory};
+use crate::shard::Shard;
+
+/// A restore can fall back to an earlier snapshot for as long as its objects stay, within these bounds.
+const SNAPSHOTS_KEPT_MIN: u64 = 3;
+const SNAPSHOTS_KEPT_MAX: u64 = 60;
+
+pub(super) struct Cleanup<I: Io> {
+    shard: Rc<Shard<I>>,
+    ownership: Rc<Ownership<I>>,
+    is_running: Cell<bool>,
+}
+
+/// The sequence numbers that decide which snapshots stay.
+#[derive(Clone, Copy)]
+pub(super) struct Kept {
+    pub(super) newest: u64,
+    /// That of the backup's last cut, whose committed offsets a paused backup restores.
+    pub(super) cut: u64,
+}
+
+impl<I: Io> Cleanup<I> {
+    pub(super) fn new(shard: Rc<Shard<I>>, ownership: Rc<Ownership<I>>) -> Rc<Self> {
+        Rc::new(Cleanup {
+            shard,
+            ownership,
+            is_running: Cell::new(false),
+        })
+    }
+
+    /// Runs it beside the rounds of a backup, unless the last one still runs.
+    pub(super) fn start(self: &Rc<Self>, kept: Kept, interval_ms: u64) {
+        if self.is_running.replace(true) {
+            return;
+        }
+        let cleanup = self.clone();
+        self.shard.io.spawn(async move {
+            // The store logs and counts a failure, and the next cleanup deletes the rest.
+            let _ = cleanup.run(kept, interval_ms).await;
+            cleanup.is_running.set(false);
+        });
+    }
+
+    pub(super) async fn run(&self, kept: Kept, interval_ms: u64) -> Result<()> {
+        match self.ownership.check().await? {
+            StoreState::Owned(newest) if newest.claim.sequence >= kept.newest => {}
+            _ => bail!("this broker's metadata is behind"),
+        }
+        let count = self.shard.settings.tiered_delete_delay / interval_ms.max(1);
+        let count = count.clamp(SNAPSHOTS_KEPT_MIN, SNAPSHOTS_KEPT_MAX);
+        self.keep_only(kept, count).await?;
+        // A restore finds the cluster by this object.
+        let cluster = self.shard.with_image(|image| image.cluster_id.clone());
+        Ok(self.ownership.ensure_owner(&cluster).await?)
+    }
+
+    /// Keeps the newest `count` claims and snapshots, and those of the cut.
+    pub(super) async fn keep_only(&self, kept: Kept, count: u64) -> Result<(), StoreError> {
+        let store = &self.shard.partitions.remote.store;
+        let cluster = self.shard.with_image(|image| image.cluster_id.clone());
+        let first = (kept.newest + 1).saturating_sub(count);
+        for directory in [claims_directory(&cluster), snapshots_directory(&cluster)] {
+            let mut names = store.list(directory.clone()).await?;
+            names.retain(|it| parse_sequence(it).is_some_and(|it| it < first && it != kept.cut));
+            if !names.is_empty() {
+                let old = names.iter().map(|name| format!("{directory}/{name}"));
+                store.delete(old.collect()).await?;
+            }
+        }
+        Ok(())
+    }
+}
