@@ -120,6 +120,7 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
     if has_store {
         io.spawn(task.garbage.clone().run());
         io.spawn(task.sweeper.clone().run());
+        io.spawn(task.ownership.clone().check_after_failures());
     }
     if has_store && shard.id.0 == 0 {
         io.spawn(snapshots::run(

@@ -64,7 +64,7 @@ pub(crate) fn backup_config(image: &MetadataImage) -> BackupConfig {
 }
 
 /// Whether a new leader of the partition must first load it from the backup.
-pub(crate) fn is_loading(image: &MetadataImage, key: PartitionKey) -> bool {
+fn is_loading(image: &MetadataImage, key: PartitionKey) -> bool {
     backup_config(image).restore_sequence.is_some()
         || image.backup.unfinished_load(key.topic).is_some()
 }

@@ -16,6 +16,7 @@ use crate::log::remote::snapshot::{
 };
 use crate::shard::Shard;
 
+const REVIEW_MS: u64 = 1_000;
 const METADATA_WAIT_MS_MAX: u64 = 5_000;
 const NO_OWNER: &str =
     "the store has no object `owner`, so it is not the one that this cluster has used";
@@ -47,6 +48,18 @@ impl<I: Io> Ownership<I> {
         let state = self.read_state().await?;
         self.shard.partitions.remote.store.note_success("check");
         Ok(state)
+    }
+
+    /// Runs until the shard stops. A shard may have no other request that would show a repair.
+    pub(super) async fn check_after_failures(self: Rc<Self>) {
+        let io = &self.shard.io;
+        while !self.shard.stopping.get() {
+            io.sleep_until(io.now().after_ms(REVIEW_MS)).await;
+            if self.shard.partitions.remote.store.awaits_check() {
+                // The store notes the result.
+                let _ = self.check().await;
+            }
+        }
     }
 
     /// Whether the backup may upload. Unlike tiering, it does so before the first claim.

@@ -205,7 +205,8 @@ impl Backup {
     }
 
     pub(super) fn step(&mut self, cluster: &Cluster) {
-        if cluster.draw(if self.is_paused { 2 } else { PAUSES_ONE_IN }) == 0 {
+        let one_in = if self.is_paused { 2 } else { PAUSES_ONE_IN };
+        if self.reported_ms > 0 && cluster.draw(one_in) == 0 {
             self.is_paused = !self.is_paused;
             set_interval(cluster, if self.is_paused { 0 } else { self.interval_ms });
         }

@@ -30,7 +30,7 @@ use crate::messages::catalog::{BackupNames, Catalog, Piece};
 use crate::partition::Partition;
 use crate::partition::routes::PartitionKey;
 use crate::shard::Shard;
-use crate::shard::backup_port::{backup_config, is_loading};
+use crate::shard::backup_port::backup_config;
 use crate::shard::slots::renew_slot;
 use crate::task::log_limit::LogLimit;
 use crate::task::pace::Pace;
@@ -81,12 +81,6 @@ pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>) {
     while !shard.stopping.get() {
         let seen = loads.changed.generation();
         let image = shard.image();
-        let mut ended = loads.wanted.borrow().clone();
-        ended.retain(|key| !is_loading(&image, *key));
-        for key in ended {
-            loads.wanted.borrow_mut().remove(&key);
-            renew_slot(&shard, key);
-        }
         let topics = image.backup.unfinished_loads();
         let mut objects = Vec::from_iter(topics.filter_map(|(_, it)| topic_plan(&image, it)));
         objects.extend(cluster_plan(&image));
@@ -142,7 +136,8 @@ impl<I: Io> Loader<I> {
         }
     }
 
-    /// `None` until all are read. A cluster may be restored while one of its topics is being loaded.
+    /// `None` until all are read, and empty once nothing is to be loaded.
+    /// A cluster may be restored while one of its topics is being loaded.
     fn plans_of(&self, key: PartitionKey) -> Option<Vec<Rc<Plan>>> {
         let image = self.shard.image();
         let of_topic = image.backup.unfinished_load(key.topic);

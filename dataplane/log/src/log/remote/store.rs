@@ -24,8 +24,9 @@ const RATE_REVIEW_MS: u64 = 1_000;
 
 /// A store counts as repaired once no request has failed for this long.
 const QUIET_MS: u64 = 5_000;
-/// Other requests say nothing about a missing or corrupt object.
-const LOST_OBJECT_QUIET_MS: u64 = 90_000;
+/// The same for a missing or corrupt object, and for a write that nobody repeats. Other requests
+/// say nothing about these.
+const LONG_QUIET_MS: u64 = 90_000;
 
 pub struct Store<I: Io> {
     io: I,
@@ -121,9 +122,21 @@ impl<I: Io> Store<I> {
     /// Whether the store has been repaired since the previous call.
     pub fn take_repair(&self) -> bool {
         let is_over = |it: &mut Outage| {
-            it.operations.is_empty() && it.has_success && self.io.now() >= it.quiet_until
+            let extra_ms = if it.operations.is_empty() {
+                0
+            } else {
+                LONG_QUIET_MS
+            };
+            it.has_success && self.io.now() >= it.quiet_until.after_ms(extra_ms)
         };
         self.outage.borrow_mut().take_if(is_over).is_some()
+    }
+
+    /// Whether only a check of the store could show that it is repaired.
+    pub fn awaits_check(&self) -> bool {
+        self.outage.borrow().as_ref().is_some_and(|it| {
+            self.io.now() >= it.quiet_until && (!it.has_success || it.operations.contains("check"))
+        })
     }
 
     pub fn note_success(&self, operation: &'static str) {
@@ -231,7 +244,7 @@ impl<I: Io> Store<I> {
         let is_read = matches!(operation, "get" | "list");
         let is_lost_object = is_read && matches!(cause, Cause::NotFound | Cause::Corrupt);
         let quiet_ms = if is_lost_object {
-            LOST_OBJECT_QUIET_MS
+            LONG_QUIET_MS
         } else {
             QUIET_MS
         };

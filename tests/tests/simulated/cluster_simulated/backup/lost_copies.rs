@@ -115,6 +115,7 @@ fn the_records_of_a_missing_first_segment_stay_until_they_are_deleted() {
     assert!(rig.log_start(1) > 0);
     let mut copy = Rig::with_store(1);
     copy.cluster = restore_copy(&rig.cluster).0;
+    wait_for_backup(&copy);
     assert!(load(&copy, "rescued") == lost);
 
     let bytes = backup_bytes(&rig);
