@@ -293,7 +293,7 @@ def test_only_a_backup_that_restores_its_records_passes_the_dry_run(objects, tmp
         intact = segment.read_bytes()
         segment.write_bytes(intact[:100] + bytes([intact[100] ^ 1]) + intact[101:])
         status, report = cluster.dry_run()
-        assert (status, report["missing_objects"]) == (1, 1), report
+        assert (status, report["missing_objects"]) == (1, 1) and segment.name in str(report), report
         segment.write_bytes(intact)
         for path in objects.glob("*/backup/*.records"):
             os.truncate(path, 0)
@@ -338,19 +338,17 @@ def test_a_paused_backup_restores_its_last_cut_and_a_lost_partition(objects, tmp
 
 
 def test_uploads_to_a_copy_of_the_store_do_not_count(objects, tmp_path):
-    with BackupSite(tmp_path / "cluster", 9092, 2, {"tiered_store": objects}, tiered_delete_delay="10m") as cluster:
+    with BackupSite(tmp_path / "cluster", 9092, 3, {"tiered_store": objects}, tiered_delete_delay="10m") as cluster:
         cluster.start_with_backup()
-        output("topic", "create", "events", "--partitions", 2, "--replicas", 1, "-b", cluster.bootstrap)
+        output("topic", "create", "events", "--partitions", 3, "--replicas", 1, "-b", cluster.bootstrap)
         cluster.wait_for_backup()
         # The rounds wait for this broker, so the copy has the newest claim.
         cluster.kill("broker", 2)
         wait_until(lambda: "offline" in cluster.status(), "the offline partition", every=0.25)
-        os.kill(cluster.processes["broker", 1].pid, signal.SIGSTOP)
         cluster.store = {"tiered_store": shutil.copytree(objects, tmp_path / "copy")}
         cluster.spawn("broker", 2)
         cluster.wait_ready("broker", 2)
-        os.kill(cluster.processes["broker", 1].pid, signal.SIGCONT)
-        cluster.produce("events", range(5), 2)
+        cluster.produce("events", range(5), 3)
         written = time.time()
         wait_until(lambda: "broker 2" in cluster.status().partition("a round failed")[2], "the failed round", every=0.25)
         assert cluster.recovery_point() < written

@@ -100,6 +100,7 @@ class Site(Launcher):
         wait_until(lambda: any(self.metric(metric, number) > now + 1 for number in self.numbers), "a snapshot", every=0.25)
 
     def acknowledge_restore_losses(self):
+        wait_until(lambda: "has not ended" not in self.execute("controller", "status").stdout, "the end of the restore", 120, 0.25)
         status = self.execute("controller", "status")
         assert status.returncode == 1 and "data loss" in status.stdout, status
         assert "incomplete-backup" in self.administer("losses", "--acknowledge")

@@ -91,6 +91,12 @@ pub(super) async fn run(
     )?;
     let mut lines = describe_kept(&snapshot, &restored);
     lines.extend(describe_lost(&snapshot, &restored));
+    lines.extend(
+        snapshot
+            .corrupt_objects
+            .iter()
+            .map(|it| format!("corrupt object: {it}")),
+    );
     if !snapshot.is_verified {
         lines.push("not verified: the contents of the objects, which only --dry-run reads in a store of this size".to_owned());
     }

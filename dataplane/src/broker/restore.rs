@@ -40,6 +40,8 @@ pub struct Snapshot {
     pub skipped: Vec<StoreError>,
     /// The partitions whose objects are not all in the store, and how many each lacks.
     pub missing_objects: BTreeMap<PartitionId, usize>,
+    /// The names of those that a verification has found corrupt.
+    pub corrupt_objects: BTreeSet<String>,
     /// Whether the objects were read, and not only listed.
     pub is_verified: bool,
     catalog: Option<Catalog>,
@@ -103,6 +105,7 @@ impl Snapshot {
                     offsets: parts.offsets,
                     skipped: skipped.clone(),
                     missing_objects,
+                    corrupt_objects: BTreeSet::new(),
                     is_verified: false,
                     catalog: parts.catalog,
                     claim: parts.claim,
@@ -140,6 +143,7 @@ impl Snapshot {
             }
             let missing = check.missing(&snapshot.image, snapshot.catalog.as_ref());
             snapshot.missing_objects = missing.await?;
+            snapshot.corrupt_objects = check.corrupt.take();
             snapshot.is_verified = true;
             attempts += 1;
             if snapshot.missing_objects.is_empty() || attempts == VERIFICATIONS_MAX {

@@ -27,6 +27,8 @@ pub(super) struct ObjectCheck<'a> {
     listings: RefCell<BTreeMap<String, Rc<BTreeSet<String>>>>,
     /// `None` if it reads no records.
     reads: Option<Reads>,
+    /// The objects that exist and failed their check.
+    pub(super) corrupt: RefCell<BTreeSet<String>>,
 }
 
 struct Reads {
@@ -41,6 +43,7 @@ impl<'a> ObjectCheck<'a> {
             store,
             listings: RefCell::default(),
             reads: None,
+            corrupt: RefCell::default(),
         }
     }
 
@@ -179,7 +182,7 @@ impl<'a> ObjectCheck<'a> {
     ) -> Result<Option<T>, StoreError> {
         for _ in 0..ATTEMPTS_MAX {
             let decoded = match self.store.get(name.clone(), None).await {
-                Err(error) if error.cause == Cause::NotFound => break,
+                Err(error) if error.cause == Cause::NotFound => return Ok(None),
                 Err(error) if error.cause == Cause::Corrupt => None,
                 bytes => decode(&bytes?),
             };
@@ -187,6 +190,7 @@ impl<'a> ObjectCheck<'a> {
                 return Ok(decoded);
             }
         }
+        self.corrupt.borrow_mut().insert(name);
         Ok(None)
     }
 

@@ -24,6 +24,7 @@ use crate::log::remote::snapshot::SnapshotId;
 use crate::messages::backup::{Copied, CopyTask, Obstacle};
 use crate::messages::catalog::{BackupNames, Catalog, CutId, Entry};
 use crate::shard::Shard;
+use crate::shard::backup_port::backup_config;
 use crate::task::pace::Pace;
 use crate::tiering::garbage::Garbage;
 
@@ -176,6 +177,10 @@ impl<I: Io> Coordinator<I> {
             sequence,
             behind: BTreeMap::new(),
         };
+        // Otherwise a deletion that followed the pause would be followed by a new first copy.
+        if backup_config(&round.cut.image).interval_ms.is_none() {
+            return Err(Retry("the backup was paused".to_owned()).into());
+        }
         self.follow_metadata(&round.cut.image, sequence).await?;
         self.follow_topics(&round.cut.image).await;
         self.copy_missing_again(&round.cut.image).await;
