@@ -239,6 +239,25 @@ fn the_sections_of_tiered_storage_and_their_digest_never_change() {
 }
 
 #[test]
+fn the_changes_and_the_section_of_the_backup_are_still_read() {
+    for (name, change) in backup::changes() {
+        let command = MetaCommand::ChangeBackup(change);
+        let bytes = codec::encode_at(Level::SAFE_DEFAULTS, &command);
+        let file = format!("backup-change-{name}.1");
+        assert_eq!(golden(&file, || bytes.clone()), bytes);
+        assert_eq!(codec::decode(&bytes), Ok(command));
+    }
+    let mut image = image();
+    image.feature_level = Level::SAFE_DEFAULTS;
+    let before = image.digest();
+    let growth = image.apply(image.position(), &[backup::event(), backup::damage()]);
+    assert_eq!(before.wrapping_add(growth), image.digest());
+    let bytes = codec::encode_at(Level::SAFE_DEFAULTS, &image);
+    assert_eq!(golden("backup-image.3", || bytes.clone()), bytes);
+    assert_eq!(codec::decode(&bytes), Ok(image));
+}
+
+#[test]
 fn an_image_with_mirrors_is_still_read() {
     let mut image = image();
     image.feature_level = Level::MIRRORS;

@@ -10,17 +10,17 @@ mod connection_limits;
 mod share_locks;
 mod tiering;
 
-pub(crate) use self::tiering::backup_change;
-
 use self::config_size::ConfigBudget;
 use crate::meta::{check_topic_name, config_items as items, find_configs};
 use crate::rules::Rules;
+use config_tables::backup::BackupConfig;
 use config_tables::config_key::{ConfigKey, ConfigType};
 use config_tables::group_config::{check_group_config, group_key};
 use config_tables::topic_config::{
     DELETE_TOPIC_ENABLE, OFFSETS_TOPIC_ENABLE, WRITE_CACHING_DEFAULT, broker_configs, broker_key,
     broker_value, check_broker_config, check_compaction_lags, check_topic_config, topic_key,
 };
+use control_api::backup::{BackupChange, BackupDeletion};
 use control_api::balancing::{BROKER_STATE, KEY_PREFIX};
 use control_api::cordon::{ALL_LOG_DIRS, CORDONED_LOG_DIRS, log_dirs};
 use control_api::image::MetadataImage;
@@ -72,6 +72,21 @@ pub fn config_changes(
         Ok(change)
     }));
     (changes, list_defaults, refused)
+}
+
+pub(crate) fn backup_change(
+    image: &MetadataImage,
+    mut change: BackupChange,
+) -> Result<BackupChange, ControlError> {
+    let config = BackupConfig::resolve(image.broker_configs.get(&None));
+    if change == BackupChange::Delete(BackupDeletion::Everything) && config.interval_ms.is_some() {
+        let text = "the backup is in use; pause it first".to_owned();
+        return Err(ControlError::InvalidRequest(text));
+    }
+    if let BackupChange::BeginLoad { topic, .. } = &mut change {
+        *topic = settle_topic(image, &mut ConfigBudget::new(image), topic.clone())?;
+    }
+    Ok(change)
 }
 
 /// Rejects values that programs of the cluster's feature level would not honor. Controllers that do not know `write.caching.default`

@@ -1,17 +1,14 @@
 //! Samples of the backup's calls, command and event (feature level 12).
 
-use super::golden;
-use super::values::{TOPIC, image, registered};
+use super::values::{TOPIC, registered};
 use crate::command::MetaCommand;
 use control_api::backup::{
     BackupChange, BackupDeletion, BackupImage, BackupReport, BackupSummary, LoadPlan, LostCopies,
     TopicLoad,
 };
-use control_api::codec;
 use control_api::failures::FailureKind;
 use control_api::ids::TopicId;
 use control_api::image::MetadataEvent;
-use control_api::level::Level;
 use control_api::message::{NewTopic, Request};
 use control_api::replica_state::ReplicaState;
 use control_api::tiering::ObjectId;
@@ -85,8 +82,8 @@ pub(super) fn event() -> MetadataEvent {
     })
 }
 
-#[test]
-fn every_change_of_the_backup_is_still_read() {
+/// Those that [`command`] lacks, by their names.
+pub(super) fn changes() -> [(&'static str, BackupChange); 5] {
     let topic = NewTopic {
         name: "rescued".to_owned(),
         id: NEW_TOPIC,
@@ -105,37 +102,22 @@ fn every_change_of_the_backup_is_still_read() {
         topic: TOPIC,
         partition: 1,
     };
-    for (name, change) in [
+    [
         ("Delete", BackupChange::Delete(deletion())),
         ("BeginLoad", load),
         ("FinishLoad", BackupChange::FinishLoad(NEW_TOPIC)),
         ("FinishRestore", BackupChange::FinishRestore { sequence: 9 }),
         ("RecordLoss", loss),
-    ] {
-        let command = MetaCommand::ChangeBackup(change);
-        let bytes = codec::encode_at(Level::SAFE_DEFAULTS, &command);
-        let file = format!("backup-change-{name}.1");
-        assert_eq!(golden(&file, || bytes.clone()), bytes);
-        assert_eq!(codec::decode(&bytes), Ok(command));
-    }
+    ]
 }
 
-#[test]
-fn an_image_with_a_backup_is_still_read() {
-    let mut image = image();
-    image.feature_level = Level::SAFE_DEFAULTS;
-    let damage = MetadataEvent::ReplicaStateChanged {
+pub(super) fn damage() -> MetadataEvent {
+    MetadataEvent::ReplicaStateChanged {
         topic: TOPIC,
         partition: 0,
         state: ReplicaState {
             damage_index: 70,
             ..ReplicaState::default()
         },
-    };
-    let before = image.digest();
-    let growth = image.apply(image.position(), &[event(), damage]);
-    assert_eq!(before.wrapping_add(growth), image.digest());
-    let bytes = codec::encode_at(Level::SAFE_DEFAULTS, &image);
-    assert_eq!(golden("backup-image.3", || bytes.clone()), bytes);
-    assert_eq!(codec::decode(&bytes), Ok(image));
+    }
 }

@@ -1,12 +1,10 @@
 //! Checks on tiered storage that need the feature level or a topic's other configs.
 
-use super::{ConfigBudget, settle_topic};
 use crate::meta::config_items;
-use config_tables::backup::{self, BackupConfig};
+use config_tables::backup;
 use config_tables::topic_config::{
     REMOTE_STORAGE_ENABLE, check_tiering, check_tiering_defaults, enables_tiering,
 };
-use control_api::backup::{BackupChange, BackupDeletion};
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
@@ -70,21 +68,6 @@ pub(super) fn kept_restore(
     }
     let kept = ConfigOperation::Set(name.to_owned(), sequence.clone());
     Ok(change.replace_all.then_some(kept))
-}
-
-pub(crate) fn backup_change(
-    image: &MetadataImage,
-    mut change: BackupChange,
-) -> Result<BackupChange, ControlError> {
-    let config = BackupConfig::resolve(image.broker_configs.get(&None));
-    if change == BackupChange::Delete(BackupDeletion::Everything) && config.interval_ms.is_some() {
-        let text = "the backup is in use; pause it first".to_owned();
-        return Err(ControlError::InvalidRequest(text));
-    }
-    if let BackupChange::BeginLoad { topic, .. } = &mut change {
-        *topic = settle_topic(image, &mut ConfigBudget::new(image), topic.clone())?;
-    }
-    Ok(change)
 }
 
 pub(super) fn check_change(

@@ -8,7 +8,6 @@ use control_api::image::MetadataImage;
 use control_api::share::PartitionId;
 use control_api::tiering::{ObjectId, RemoteLog};
 use futures::{StreamExt, TryStreamExt, stream};
-use tokio::sync::Semaphore;
 
 use crate::io::objects::{Cause, ObjectStore, StoreError};
 use crate::log::Offset;
@@ -16,8 +15,8 @@ use crate::log::remote::format::{Directory, Entry, Kind, Manifest};
 use crate::messages::catalog::{BackupNames, Catalog, Piece};
 
 const PARTITIONS_IN_FLIGHT: usize = 32;
-/// Each holds an object in memory.
-const READS_IN_FLIGHT: usize = 16;
+/// For the partitions, and for the objects of each, if it reads them. Each is held in memory.
+const READS_IN_FLIGHT: usize = 4;
 /// A response may have been corrupted on its way.
 const ATTEMPTS_MAX: usize = 3;
 
@@ -25,16 +24,11 @@ const ATTEMPTS_MAX: usize = 3;
 pub(super) struct ObjectCheck<'a> {
     store: &'a dyn ObjectStore,
     listings: RefCell<BTreeMap<String, Rc<BTreeSet<String>>>>,
-    /// `None` if it reads no records.
-    reads: Option<Reads>,
+    /// The data objects, and the pieces by their positions, that it has verified. `None` if it
+    /// reads no records.
+    intact: Option<RefCell<BTreeSet<(ObjectId, u32)>>>,
     /// The objects that exist and failed their check.
     pub(super) corrupt: RefCell<BTreeSet<String>>,
-}
-
-struct Reads {
-    permits: Semaphore,
-    /// Data objects, and pieces by their positions.
-    intact: RefCell<BTreeSet<(ObjectId, u32)>>,
 }
 
 impl<'a> ObjectCheck<'a> {
@@ -42,19 +36,15 @@ impl<'a> ObjectCheck<'a> {
         ObjectCheck {
             store,
             listings: RefCell::default(),
-            reads: None,
+            intact: None,
             corrupt: RefCell::default(),
         }
     }
 
     /// It counts a truncated or corrupt object as missing.
     pub(super) fn reading(store: &'a dyn ObjectStore) -> Self {
-        let reads = Reads {
-            permits: Semaphore::new(READS_IN_FLIGHT),
-            intact: RefCell::default(),
-        };
         ObjectCheck {
-            reads: Some(reads),
+            intact: Some(RefCell::default()),
             ..ObjectCheck::new(store)
         }
     }
@@ -82,7 +72,7 @@ impl<'a> ObjectCheck<'a> {
         }
         let mut missing = BTreeMap::new();
         // One listing then serves all shared objects.
-        if let Some((id, _)) = shared.first_key_value().filter(|_| self.reads.is_none()) {
+        if let Some((id, _)) = shared.first_key_value().filter(|_| self.intact.is_none()) {
             self.exists(&names.shared(*id)).await?;
         }
         let checks = stream::iter(shared).map(|(id, it)| self.lost_pieces(names.shared(id), it));
@@ -93,7 +83,8 @@ impl<'a> ObjectCheck<'a> {
         let checks = stream::iter(logs).map(async |(key, directory, remote)| {
             Ok::<_, StoreError>((key, self.missing_of_log(&directory, &remote).await?))
         });
-        let counts: Vec<_> = checks.buffered(PARTITIONS_IN_FLIGHT).try_collect().await?;
+        let in_flight = (self.intact.as_ref()).map_or(PARTITIONS_IN_FLIGHT, |_| READS_IN_FLIGHT);
+        let counts: Vec<_> = checks.buffered(in_flight).try_collect().await?;
         for (key, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
             *missing.entry(key).or_default() += count;
         }
@@ -106,16 +97,13 @@ impl<'a> ObjectCheck<'a> {
         name: String,
         mut pieces: Vec<(PartitionId, Piece)>,
     ) -> Result<Vec<PartitionId>, StoreError> {
-        if let Some(reads) = &self.reads {
+        if let Some(intact) = &self.intact {
             let id = |piece: &Piece| (piece.object, piece.position);
-            pieces.retain(|(_, it)| !reads.intact.borrow().contains(&id(it)));
+            pieces.retain(|(_, it)| !intact.borrow().contains(&id(it)));
             let is_verified = pieces.is_empty();
             let verify = |object: &[u8]| {
-                let intact = pieces.extract_if(.., |(_, it)| it.is_intact_in(object));
-                reads
-                    .intact
-                    .borrow_mut()
-                    .extend(intact.map(|(_, it)| id(&it)));
+                let found = pieces.extract_if(.., |(_, it)| it.is_intact_in(object));
+                intact.borrow_mut().extend(found.map(|(_, it)| id(&it)));
                 pieces.is_empty().then_some(())
             };
             if !is_verified {
@@ -146,7 +134,7 @@ impl<'a> ObjectCheck<'a> {
             let objects = stream::iter(manifest.objects.iter().filter(|it| it.end() > start));
             let checks = objects.map(|it| self.has_data(directory, it, start));
             // Without reads, the first check lists the directory for all.
-            let in_flight = self.reads.as_ref().map_or(1, |_| READS_IN_FLIGHT);
+            let in_flight = self.intact.as_ref().map_or(1, |_| READS_IN_FLIGHT);
             let found: Vec<bool> = checks.buffered(in_flight).try_collect().await?;
             missing += found.into_iter().filter(|is_found| !is_found).count();
         }
@@ -160,16 +148,15 @@ impl<'a> ObjectCheck<'a> {
         start: Offset,
     ) -> Result<bool, StoreError> {
         let name = directory.object(object.id, Kind::Data);
-        let Some(reads) = &self.reads else {
+        let Some(intact) = &self.intact else {
             return self.exists(&name).await;
         };
-        if !reads.intact.borrow().contains(&(object.id, 0)) {
-            let _permit = reads.permits.acquire().await;
+        if !intact.borrow().contains(&(object.id, 0)) {
             let verify = |bytes: &[u8]| object.is_intact(bytes, start).then_some(());
             if self.read(name, verify).await?.is_none() {
                 return Ok(false);
             }
-            reads.intact.borrow_mut().insert((object.id, 0));
+            intact.borrow_mut().insert((object.id, 0));
         }
         Ok(true)
     }
