@@ -229,10 +229,14 @@ impl Backup {
         }
     }
 
+    /// For the end of the faults.
+    pub(super) fn resume(&self, cluster: &Cluster) {
+        set_interval(cluster, self.interval_ms);
+    }
+
     /// The cluster is healthy and idle, so the backup must catch up.
     pub(super) fn finish(&mut self, cluster: &Cluster) {
         (cluster.brokers()).for_each(|id| cluster.simulation.skew_clock(&host(id), 0));
-        set_interval(cluster, self.interval_ms);
         wait_for_recovery_point(cluster, cluster.clients.wall_clock_ms());
         self.check_restore(cluster);
     }

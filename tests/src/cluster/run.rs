@@ -205,6 +205,7 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     let evictions = cluster.control.borrow().evictions;
     cluster.coverage.add(Effect::PackedIdEvicted, evictions);
     troubles.end_all(&cluster);
+    backup.iter().for_each(|it| it.resume(&cluster));
     mirror.iter_mut().for_each(Destination::end_troubles);
     recover(&mut cluster, &work, &mut troubles);
     backup.iter_mut().for_each(|it| it.finish(&cluster));

@@ -182,7 +182,7 @@ impl<I: Io> Coordinator<I> {
             return Err(Retry("the backup was paused".to_owned()).into());
         }
         self.follow_metadata(&round.cut.image, sequence).await?;
-        self.follow_topics(&round.cut.image).await;
+        self.follow_topics(&round.cut).await;
         self.copy_missing_again(&round.cut.image).await;
         let was_paused = self.parent.map(|it| it.id.sequence) > Some(self.working.cut.sequence);
         let mut is_first_pass = true;
@@ -257,19 +257,23 @@ impl<I: Io> Coordinator<I> {
         }
     }
 
-    async fn follow_topics(&mut self, image: &MetadataImage) {
+    async fn follow_topics(&mut self, cut: &Cut) {
+        let image = &cut.image;
         let partitions = &mut self.working.partitions;
         partitions.retain(|(topic, _), _| image.topics.contains_key(topic));
         let mut pace = Pace::default();
         for topic in image.topics.values() {
             for number in 0..topic.partitions.len() as u32 {
                 // It did not exist at the last cut, so that restores it as it was.
-                partitions
+                let entry = partitions
                     .entry((topic.id, number))
                     .or_insert_with(|| Entry {
                         as_of: self.working.cut,
                         ..Entry::default()
                     });
+                if let Some(sample) = cut.samples.get(&(topic.id, number)) {
+                    plan::note_cut(entry, sample);
+                }
                 pace.step().await;
             }
         }

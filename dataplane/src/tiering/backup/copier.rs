@@ -290,11 +290,16 @@ impl<I: Io> Copier<'_, I> {
         from <= self.sample.start || removed_end.0 <= from.max(copy.cleaned)
     }
 
+    fn superseding_end(&self) -> i64 {
+        let cleaner = self.partition.log().cleaner();
+        cleaner.superseding_end(Offset(self.sample.end)).0
+    }
+
     /// Whether batches that the copy has may be read again now without spoiling the cut.
     fn may_read_again(&self, copy: &LogCopy, from: i64) -> bool {
         let log = self.partition.log();
         log.log_start().0 <= from
-            && log.cleaner().superseding_end().0 <= from.max(self.sample.stable_end)
+            && self.superseding_end() <= from.max(self.sample.stable_end)
             && self.has_tombstones_for(copy, from)
             && !self.has_only_copy_after(from)
             && copy.only_copy_end <= from
@@ -491,7 +496,7 @@ impl<I: Io> Copier<'_, I> {
             copy.last_epoch = Some(epoch.ok_or(Obstacle::Outdated)?.0);
             copy.end = offsets.end;
         }
-        let superseding_end = log.cleaner().superseding_end().0;
+        let superseding_end = self.superseding_end();
         if offsets.start < superseding_end {
             copy.superseding_end = copy.superseding_end.max(superseding_end);
         }

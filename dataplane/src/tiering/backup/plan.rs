@@ -54,6 +54,16 @@ pub(super) fn is_rewrite_due(copy: &LogCopy, sample: &Sample, now_ms: i64) -> bo
         .is_some_and(|it| is_large || is_old && has_changed(it))
 }
 
+/// For a new cut. The cleaner removes a record only in favour of a committed one, so what the
+/// copies have read before the cut depends on no transaction that is open in it.
+pub(super) fn note_cut(entry: &mut Entry, sample: &Sample) {
+    for copy in std::iter::once(&mut entry.copy).chain(&mut entry.rewrite) {
+        if copy.superseding_end <= sample.end {
+            copy.superseding_end = copy.superseding_end.min(sample.stable_end);
+        }
+    }
+}
+
 /// Whether the entry restores the partition as it was at the cut.
 pub(super) fn has_reached(entry: &Entry, sample: &Sample) -> bool {
     let copy = &entry.copy;

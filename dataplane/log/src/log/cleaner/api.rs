@@ -94,12 +94,15 @@ impl<'a, I: Io> Cleaner<'a, I> {
     }
 
     /// Records below this offset may have been removed in favour of other records below it.
-    #[doc(hidden)]
-    pub fn superseding_end(&self) -> Offset {
+    ///
+    /// A reader of the log up to `end` has the markers before that. Removals that depend only on
+    /// those are in favour of records that it sees committed, so they do not count.
+    pub fn superseding_end(&self, end: Offset) -> Offset {
         let state = self.status.state.borrow();
-        match state.copied_end <= self.log.log_end() {
-            true => state.planned_end.max(state.copied_end),
-            false => state.planned_end,
+        if end < state.copied_end && state.copied_end <= self.log.log_end() {
+            state.planned_end.max(state.copied_end)
+        } else {
+            state.planned_end
         }
     }
 
