@@ -197,7 +197,11 @@ impl<I: Io> Writer<I> {
         let stored = self.store_claim(&cluster, claim, newest).await?;
         // Another broker may have been first with its own snapshot.
         let is_own = self.ownership.confirm(stored).await?;
-        let prepared = self.prepared.take().filter(|_| is_own);
+        let overtaken = self.prepared.take_if(|_| !is_own);
+        if overtaken.is_some_and(|it| it.round.is_some()) {
+            self.backup.end_round().await;
+        }
+        let prepared = self.prepared.take();
         let is_round = prepared.as_ref().is_some_and(|it| it.round.is_some());
         if let Some(Prepared { round, catalog, .. }) = prepared {
             self.backup

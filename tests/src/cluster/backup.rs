@@ -44,8 +44,9 @@ const PATIENCE_MS: u64 = 120_000;
 const ADVANCING_CUTS: usize = 26;
 /// Topics that are not compacted have simpler upkeep, so fewer histories check them.
 const ADVANCES_ONE_IN: u64 = 4;
-/// Two cuts are never further apart while nothing is broken.
+/// Two cuts are never further apart while nothing is broken, apart from the time of the uploads.
 const STALL_MS_MAX: u64 = 10_000;
+const UPLOAD_MS_MAX: u64 = 10;
 /// Clients work for this part of each second, so that their records are stored as pieces.
 const TRICKLE_MS: u64 = 60;
 
@@ -189,8 +190,10 @@ impl Backup {
         for _ in 0..ADVANCING_CUTS {
             let before_ms = reported_ms(cluster);
             let deadline = cluster.clients.now().after_ms(STALL_MS_MAX);
+            let objects = bucket.objects.borrow().len();
             while reported_ms(cluster) <= before_ms {
-                let is_late = cluster.clients.now() >= deadline;
+                let uploaded = bucket.objects.borrow().len().saturating_sub(objects) as u64;
+                let is_late = cluster.clients.now() >= deadline.after_ms(uploaded * UPLOAD_MS_MAX);
                 assert!(!is_late, "the backup stalls although nothing is broken");
                 self.work.rest(false);
                 cluster.pass(TRICKLE_MS);

@@ -415,7 +415,7 @@ impl<I: Io> Coordinator<I> {
             .note_stored(catalog.clone(), snapshot.id.sequence);
         let shard = self.shard.clone();
         if round.is_some() {
-            cut::announce(&shard, self.recovery_point_ms, false).await;
+            self.end_round().await;
         }
         requests::report(&shard, &catalog, snapshot.id.sequence).await;
         let Some(round) = round else {
@@ -436,6 +436,11 @@ impl<I: Io> Coordinator<I> {
         }
         requests::finish_restore(&shard, &catalog).await;
         requests::finish_loads(&shard, &round.cut).await;
+    }
+
+    /// The other brokers begin no round until they hear this.
+    pub(crate) async fn end_round(&self) {
+        cut::announce(&self.shard, self.recovery_point_ms, false).await;
     }
 
     async fn review_paused(&mut self) {
