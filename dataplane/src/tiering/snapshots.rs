@@ -84,10 +84,12 @@ fn pause_ms<I: Io>(shard: &Shard<I>) -> u64 {
 }
 
 /// Whether another broker is in a round of the backup. A fenced one cannot finish it.
-fn has_other_coordinator<I: Io>(shard: &Shard<I>) -> bool {
+/// Of two whose attempts have collided, the one with the lower id goes on.
+fn has_other_coordinator<I: Io>(shard: &Shard<I>, is_retrying: bool) -> bool {
     let is_live = |id| shard.with_image(|image| image.live_brokers().any(|it| it.id == id));
     shard.backup.announcement.get().is_some_and(|it| {
         it.coordinator != shard.broker
+            && (it.coordinator < shard.broker || !is_retrying)
             && it.is_in_round
             && is_live(it.coordinator)
             && shard.io.now() < it.at.after_ms(COORDINATOR_SILENCE_MS)
@@ -132,6 +134,7 @@ pub(super) async fn run<I: Io>(
         if let Some(wait) = wait {
             since = io.now();
             intervals = wait;
+            backoff_ms = 0;
         }
         let interval_ms = interval_ms(&shard);
         let is_earlier = |it: &&BrokerRecord| it.id < shard.broker && !it.fenced;
@@ -141,7 +144,7 @@ pub(super) async fn run<I: Io>(
             _ => intervals * interval_ms,
         };
         let due = since.after_ms(wait_ms + turn as u64 * TURN_MS);
-        if io.now() < due || has_other_coordinator(&shard) {
+        if io.now() < due || has_other_coordinator(&shard, backoff_ms > 0) {
             continue;
         }
         let has_backup = shard.with_image(backup_config).interval_ms.is_some();

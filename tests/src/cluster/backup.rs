@@ -285,13 +285,17 @@ fn narrow_links(cluster: &Cluster, delivery_ms: Option<u64>) {
     }
 }
 
-/// The restored cluster ends its restore, and its own backup has the same records.
-fn check_next_generation(restored: &Cluster, first: &Restore) {
+fn wait_for_end_of_restore(restored: &Cluster) {
     wait(restored, "the restore does not end", || {
         let control = restored.control.borrow();
         let config = BackupConfig::resolve(control.image().broker_configs.get(&None));
         config.restore_sequence.is_none()
     });
+}
+
+/// The restored cluster ends its restore, and its own backup has the same records.
+fn check_next_generation(restored: &Cluster, first: &Restore) {
+    wait_for_end_of_restore(restored);
     let (mut copy, _) = restore_copy(restored);
     for (place, log) in load(&mut copy) {
         assert!(
@@ -308,7 +312,7 @@ fn check_topic_load(restored: &mut Cluster, restore: &Restore) {
     let Some(source) = source.filter(|_| restore.snapshot.backup().is_some()) else {
         return;
     };
-    wait_for_recovery_point(restored, restored.clients.wall_clock_ms());
+    wait_for_end_of_restore(restored);
     let place = begin_load(restored, &source, "loaded");
     restored.pass(restored.draw(2_000));
     let loaded = load(restored).remove(&place).unwrap().committed;
