@@ -214,7 +214,14 @@ impl Backup {
             set_interval(cluster, if self.is_paused { 0 } else { self.interval_ms });
         }
         let waits = cluster.draw(WAITS_ONE_IN) == 0;
+        // A large round rarely gets past a faulty store, so half of the waits have only the other faults.
+        let bucket = cluster.bucket.as_ref().unwrap();
+        let was_faulty = bucket.is_faulty.get();
+        bucket
+            .is_faulty
+            .set(was_faulty && (!waits || cluster.draw(2) == 0));
         self.check_next_cut(cluster, if waits { CUT_WAIT_MS_MAX } else { 0 });
+        bucket.is_faulty.set(was_faulty);
     }
 
     /// Restores the newest snapshot, unless that was done before.
