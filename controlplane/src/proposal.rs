@@ -23,7 +23,7 @@ use config_tables::topic_config::{
 };
 use control_api::backup::{BackupChange, BackupDeletion};
 use control_api::balancing::{BROKER_STATE, KEY_PREFIX};
-use control_api::cordon::{ALL_LOG_DIRS, CORDONED_LOG_DIRS, log_dirs};
+use control_api::cordon::{ALL_LOG_DIRS, CORDONED_LOG_DIRS, is_cordoned, log_dirs};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError, NewTopic};
@@ -87,6 +87,11 @@ pub(crate) fn backup_change(
     }
     if let BackupChange::BeginLoad { topic, .. } = &mut change {
         *topic = settle_topic(image, &mut ConfigBudget::new(image), topic.clone())?;
+        // A load waits for all replicas, and the broker that lost the records may be gone.
+        let brokers = image.live_brokers();
+        let usable = brokers.filter(|it| !it.shutting_down && !is_cordoned(image, it.id));
+        let usable = i16::try_from(usable.count()).unwrap_or(i16::MAX);
+        topic.replication_factor = topic.replication_factor.min(usable.max(1));
     }
     Ok(change)
 }

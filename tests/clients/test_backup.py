@@ -427,7 +427,7 @@ def test_the_size_of_the_store_follows_retention_and_compaction(objects, tmp_pat
         assert b"pause it first" in cluster.operate("delete-backup", "--yes").stderr
         cluster.configure("backup.interval.ms=0")
         assert b"deletes the backup of 2 partitions" in cluster.operate("delete-backup").stderr
-        assert cluster.operate("delete-backup", "--yes").returncode == 0
+        assert json.loads(cluster.operate("delete-backup", "--yes", "--json").stdout)["deleted_bytes"] > 0
         wait_until(lambda: stored_bytes(objects) == 0, "the deletion of the backup", 120, 0.5)
         assert keys(cluster, "events") == [events]
 

@@ -337,7 +337,7 @@ mod tests {
     fn a_late_backup_is_a_problem_unless_its_first_copy_advances() {
         let image = MetadataImage::default();
         let late = format!("{LATE} 1 s ago: no backup is known to be complete");
-        assert_eq!(find(&image, vec![late.clone()]).problems, [late.clone()]);
+        assert_eq!(find(&image, vec![late.clone()]).problems, [late.as_str()]);
         let advancing = find(&image, vec![late, format!("{CATCHING_UP} 2 s ago")]);
         assert_eq!((advancing.problems.len(), advancing.warnings.len()), (0, 2));
     }

@@ -134,7 +134,8 @@ impl<I: Io> Coordinator<I> {
 
     async fn take_cut(&mut self, is_in_round: bool) -> Result<Cut> {
         let brokers = cut::announce(&self.shard, self.recovery_point_ms, is_in_round).await;
-        let taken = cut::take(&self.shard, &brokers, self.hold_ms).await;
+        let previous_ms = self.working.cut.taken_ms;
+        let taken = cut::take(&self.shard, &brokers, self.hold_ms, previous_ms).await;
         self.hold_ms = match taken {
             Ok(_) => (self.hold_ms - self.hold_ms / 8).max(HOLD_MS_MIN),
             Err(_) => (self.hold_ms * 2).min(HOLD_MS_MAX),

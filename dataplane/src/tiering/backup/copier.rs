@@ -425,7 +425,7 @@ impl<I: Io> Copier<'_, I> {
             let mut expiry = Expiry::new(&base, 0, (None, None), 0);
             editor.expire(&mut expiry).await.map(|_| editor)
         };
-        let mut editor = match read_patiently(&self.pass.shard.io, || open()).await {
+        let mut editor = match read_patiently(&self.pass.shard.io, open).await {
             Err(error) if is_lost(&error) => {
                 tracing::error!(partition = %self.partition.identity(), %error, "a manifest of the backup is lost; copying the log again");
                 *copy = LogCopy::default();

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use control_api::calls::MetadataIndex;
+use control_api::clock::{ClockReading, SKEW_MS_MAX};
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use control_api::offsets_export::ExportStep;
@@ -77,16 +78,29 @@ pub(super) async fn announce<I: Io>(
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Consumers on these brokers wait for at most `hold_ms`.
+/// The recovery point must not be later than the cut, also where the host's clock is slightly
+/// ahead. Nor should it precede the previous one because another broker has measured that.
+fn time_of_cut(clock: ClockReading, previous_ms: i64) -> i64 {
+    let earliest_ms = clock.earliest_ms.max(clock.wall_ms - SKEW_MS_MAX);
+    let is_plausible = (earliest_ms..earliest_ms + SKEW_MS_MAX).contains(&previous_ms);
+    if is_plausible {
+        previous_ms
+    } else {
+        earliest_ms
+    }
+}
+
+/// Consumers on these brokers wait for at most `hold_ms`. `previous_ms` is the time of the last cut.
 pub(super) async fn take<I: Io>(
     shard: &Shard<I>,
     brokers: &[BrokerId],
     hold_ms: u64,
+    previous_ms: i64,
 ) -> Result<Cut> {
     let token = shard.io.random_u64();
     // Without the controllers, no consumer should wait.
     shard.peers.call_controller(MetadataIndex).await?;
-    let taken_ms = shard.io.wall_clock_ms();
+    let taken_ms = time_of_cut(shard.io.clock(), previous_ms);
     // Each gate stays closed for longer than this, because it closes later.
     let deadline = shard.io.now().after_ms(hold_ms);
     let ask_all = async |request: BackupRequest, deadline| {
