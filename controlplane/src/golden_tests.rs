@@ -26,6 +26,7 @@ use values::{
     offsets_commands, offsets_image, requests, responses, updates,
 };
 
+mod backup;
 mod balancing;
 mod mirror;
 mod packed_ids;
@@ -109,6 +110,7 @@ fn every_version_of_everything_is_still_read() {
             recovery::requests(),
             balancing::requests(),
             tiering::requests(),
+            backup::requests(),
             share::requests(),
             mirror::requests(),
             safe_defaults::requests(),
@@ -141,6 +143,7 @@ fn every_version_of_everything_is_still_read() {
     let all_events = all_events
         .chain(security::events())
         .chain(tiering::events())
+        .chain([backup::event()])
         .chain(mirror::events());
     check("event", all_events.collect(), &mut known);
     // They have events and images in them, whose own forms have changed since.
@@ -160,6 +163,7 @@ fn every_version_of_everything_is_still_read() {
             vec![storage_health::acknowledge(90), recovery::command()],
             balancing::commands(),
             tiering::commands(),
+            vec![backup::command()],
             mirror::commands(),
             vec![safe_defaults::command()],
         ]
@@ -240,6 +244,25 @@ fn the_sections_of_tiered_storage_and_their_digest_never_change() {
     assert_eq!(golden(tiering::IMAGE, || bytes.clone()), bytes);
     assert_eq!(codec::decode(&bytes), Ok(image));
     assert_eq!(growth, 5_364_703_042_243_717_611);
+}
+
+#[test]
+fn the_changes_and_the_section_of_the_backup_are_still_read() {
+    for (name, change) in backup::changes() {
+        let command = MetaCommand::ChangeBackup(change);
+        let bytes = codec::encode_at(Level::SAFE_DEFAULTS, &command);
+        let file = format!("backup-change-{name}.1");
+        assert_eq!(golden(&file, || bytes.clone()), bytes);
+        assert_eq!(codec::decode(&bytes), Ok(command));
+    }
+    let mut image = image();
+    image.feature_level = Level::SAFE_DEFAULTS;
+    let before = image.digest();
+    let growth = image.apply(image.position(), &[backup::event(), backup::damage()]);
+    assert_eq!(before.wrapping_add(growth), image.digest());
+    let bytes = codec::encode_at(Level::SAFE_DEFAULTS, &image);
+    assert_eq!(golden("backup-image.3", || bytes.clone()), bytes);
+    assert_eq!(codec::decode(&bytes), Ok(image));
 }
 
 #[test]

@@ -13,6 +13,7 @@ mod tiering;
 use self::config_size::ConfigBudget;
 use crate::meta::{check_topic_name, config_items as items, find_configs};
 use crate::rules::Rules;
+use config_tables::backup::BackupConfig;
 use config_tables::config_key::{ConfigKey, ConfigType};
 use config_tables::group_config::{check_group_config, group_key};
 use config_tables::topic_config::{
@@ -20,8 +21,9 @@ use config_tables::topic_config::{
     broker_configs, broker_key, broker_value, check_broker_config, check_compaction_lags,
     check_topic_config, topic_key,
 };
+use control_api::backup::{BackupChange, BackupDeletion};
 use control_api::balancing::{BROKER_STATE, KEY_PREFIX};
-use control_api::cordon::{ALL_LOG_DIRS, CORDONED_LOG_DIRS, log_dirs};
+use control_api::cordon::{ALL_LOG_DIRS, CORDONED_LOG_DIRS, is_cordoned, log_dirs};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError, NewTopic};
@@ -65,10 +67,33 @@ pub fn config_changes(
         }
         connection_limits::check_change(image, &current, &change)?;
         tiering::check_change(image, &current, &change, &list_defaults)?;
+        let restore = tiering::kept_restore(image.feature_level, &current, &change)?;
         compaction::check_changed_lags(current, &change)?;
+        let mut change = change;
+        change.operations.extend(restore);
         Ok(change)
     }));
     (changes, list_defaults, refused)
+}
+
+pub(crate) fn backup_change(
+    image: &MetadataImage,
+    mut change: BackupChange,
+) -> Result<BackupChange, ControlError> {
+    let config = BackupConfig::resolve(image.broker_configs.get(&None));
+    if change == BackupChange::Delete(BackupDeletion::Everything) && config.interval_ms.is_some() {
+        let text = "the backup is in use; pause it first".to_owned();
+        return Err(ControlError::InvalidRequest(text));
+    }
+    if let BackupChange::BeginLoad { topic, .. } = &mut change {
+        *topic = settle_topic(image, &mut ConfigBudget::new(image), topic.clone())?;
+        // A load waits for all replicas, and the broker that lost the records may be gone.
+        let brokers = image.live_brokers();
+        let usable = brokers.filter(|it| !it.shutting_down && !is_cordoned(image, it.id));
+        let usable = i16::try_from(usable.count()).unwrap_or(i16::MAX);
+        topic.replication_factor = topic.replication_factor.min(usable.max(1));
+    }
+    Ok(change)
 }
 
 /// Rejects values that programs of the cluster's feature level would not honor. Controllers that do not know `write.caching.default`

@@ -30,6 +30,7 @@ const STORE_CLAIMS: SectionId = SectionId::new(14, 1);
 const DELETED_TOPICS: SectionId = SectionId::new(15, 1);
 const MIRRORS: SectionId = SectionId::new(16, 1);
 const MIRRORED_TOPICS: SectionId = SectionId::new(17, 1);
+const BACKUP: SectionId = SectionId::new(20, 1);
 const DEFAULT_MIN_ISRS: SectionId = SectionId::new(18, 1);
 
 crate::sectioned! { MetadataImage: 120 was [1 below 6: ImageV1, 2 below 9: ImageV2] }
@@ -60,6 +61,7 @@ impl Sectioned for MetadataImage {
         sections.put(DELETED_TOPICS, &self.deleted_topics);
         sections.put(MIRRORS, &self.mirrors.by_name);
         sections.put(MIRRORED_TOPICS, &self.mirrors.topics);
+        sections.put(BACKUP, &self.backup);
         sections.put(DEFAULT_MIN_ISRS, &self.default_min_isrs);
     }
 
@@ -97,6 +99,7 @@ impl Sectioned for MetadataImage {
                 by_name: sections.take(MIRRORS)?,
                 topics: sections.take(MIRRORED_TOPICS)?,
             },
+            backup: sections.take(BACKUP)?,
             ..parts.into()
         })
     }

@@ -50,6 +50,26 @@ pub(super) fn check_backup(
     Err(ControlError::InvalidConfig(text))
 }
 
+/// No config call ends a restore. Returns the operation that a replacement of all configs needs.
+pub(super) fn kept_restore(
+    level: Level,
+    current: &Configs,
+    change: &ConfigChange,
+) -> Result<Option<ConfigOperation>, ControlError> {
+    let name = backup::RESTORE_SEQUENCE;
+    let Some(sequence) = current.get(name) else {
+        return Ok(None);
+    };
+    let deletion = ConfigOperation::Delete(name.to_owned());
+    // Below that level, the brokers end a restore in this way.
+    if level >= Level::SAFE_DEFAULTS && change.operations.contains(&deletion) {
+        let text = format!("{name} is deleted when the brokers have loaded every partition");
+        return Err(ControlError::InvalidConfig(text));
+    }
+    let kept = ConfigOperation::Set(name.to_owned(), sequence.clone());
+    Ok(change.replace_all.then_some(kept))
+}
+
 pub(super) fn check_change(
     image: &MetadataImage,
     current: &Configs,

@@ -19,6 +19,16 @@ pub(super) struct Merge {
     pub(super) level: u8,
 }
 
+impl Merge {
+    /// A new piece follows the others.
+    pub(super) fn none(copy: &LogCopy) -> Merge {
+        Merge {
+            first: copy.pieces.len(),
+            level: 0,
+        }
+    }
+}
+
 /// All partitions merge at the same sequence numbers, so a shared object dies as a whole.
 /// The first `fixed` pieces stay as they are.
 pub(super) fn due_merge(copy: &LogCopy, sequence: u64, fixed: usize) -> Option<Merge> {
@@ -42,6 +52,16 @@ pub(super) fn is_rewrite_due(copy: &LogCopy, sample: &Sample, now_ms: i64) -> bo
     sample
         .cleaned
         .is_some_and(|it| is_large || is_old && has_changed(it))
+}
+
+/// For a new cut. The cleaner removes a record only in favour of a committed one, so what the
+/// copies have read before the cut depends on no transaction that is open in it.
+pub(super) fn note_cut(entry: &mut Entry, sample: &Sample) {
+    for copy in std::iter::once(&mut entry.copy).chain(&mut entry.rewrite) {
+        if copy.superseding_end <= sample.end {
+            copy.superseding_end = copy.superseding_end.min(sample.stable_end);
+        }
+    }
 }
 
 /// Whether the entry restores the partition as it was at the cut.
