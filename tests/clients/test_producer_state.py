@@ -1,5 +1,7 @@
 """The producer state of partitions: its memory budget, and what compaction leaves of it for consumers and new replicas."""
 
+import os
+import signal
 import sys
 from pathlib import Path
 
@@ -35,13 +37,13 @@ def record(key):
     return [Record(key, b"value", now_ms())]
 
 
-def flood(cluster, log, producers=PARTITION_PRODUCERS_MAX, key_of=lambda _: b"flood"):
-    """Each producer appends one batch."""
+def flood(cluster, log, producers=PARTITION_PRODUCERS_MAX, key_of=lambda _: b"flood", first_sequence=0):
+    """Each producer appends one batch. Above sequence 0, it counts as established."""
     log.append(record(b"ready"))
     with wire.Connection(cluster) as connection:
         for first in range(0, producers, PIPELINED):
             numbers = range(first, first + PIPELINED)
-            batches = [encode(record(key_of(n)), producer=Producer(FLOOD_IDS_START + n)) for n in numbers]
+            batches = [encode(record(key_of(n)), producer=Producer(FLOOD_IDS_START + n, first_sequence)) for n in numbers]
             connection.send(b"".join(wire.frame(wire.produce_request(log.topic, batch)) for batch in batches))
             for _ in batches:
                 response = connection.answer()
@@ -143,3 +145,35 @@ def test_a_flood_stays_within_the_budget_and_spares_established_producers(cluste
         wait_until(lambda: metric(cluster, 1, "millrace_producer_state_evictions_total") > 0, "evictions to be counted")
         states, states_max = (metric(cluster, 1, name) for name in ("millrace_producer_states", "millrace_producer_states_max"))
         assert 0 < states <= states_max < len(logs) * PARTITION_PRODUCERS_MAX
+
+
+def test_the_retries_of_an_evicted_producer_are_recognized(cluster, topic):
+    log = KeyedLog(cluster.port, topic, replicas=(1, 2), min_insync_replicas=1)
+    producer = log.new_producer()
+    content = record(b"flood")
+    offsets = [log.append(content, producer=producer) for _ in range(3)]
+
+    def is_known():
+        topics = [{"name": topic, "partition_indexes": [0]}]
+        active = log.ask("DescribeProducers", 0, ["topics", "partitions"], topics=topics)["active_producers"]
+        return producer.id in {it["producer_id"] for it in active}
+
+    def check_retries():
+        assert not is_known()
+        end = log.end()
+        assert [log.append(content, producer=Producer(producer.id, sequence)) for sequence in range(3)] == offsets
+        assert log.end() == end
+
+    flood(cluster, log, first_sequence=1)
+    check_retries()
+    # Compaction must keep the headers of its batches, and the next leader must find them from its checkpoint.
+    log.clean([1, 2])
+    os.kill(cluster.pid("broker", 2), signal.SIGTERM)
+    wait_until(lambda: not cluster.is_running("broker", 2), "the follower to stop")
+    cluster.start("broker", 2)
+    await_isr(log, [1, 2])
+    reassign(log, [2])
+    await_isr(log, [2])
+    check_retries()
+    end = log.end()
+    assert log.append(content, producer=producer) == end

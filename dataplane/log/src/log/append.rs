@@ -11,7 +11,9 @@ use crate::log::checkpointer::Checkpointer;
 use crate::log::format::stamp::{Stamp, stamped_header};
 use crate::log::limits::{BATCH_BYTES_MAX, SEGMENT_BYTES_MAX};
 use crate::log::producer_budget::ProducerAccount;
-use crate::log::producers::{Noted, Producers, Repeated, Sequenced};
+use crate::log::producers::{Noted, ProducerBatch, Producers, Repeated, Sequenced};
+use crate::log::read::reader::Reader;
+use crate::log::retry_lookup::{RetryLookups, Searcher};
 use crate::log::state::LogState;
 use crate::log::transactions::state::marker_of;
 use crate::log::types::{Acknowledgement, AppendError, Appended, Offset};
@@ -28,7 +30,9 @@ pub(crate) struct AppendState {
 
 /// Appends batches as a leader or a follower.
 pub struct Appender<'a, I: Io> {
-    pub(crate) state: &'a LogState<I>,
+    pub(crate) state: &'a Rc<LogState<I>>,
+    pub(crate) reader: &'a Rc<Reader<I>>,
+    pub(crate) retry_lookups: &'a RetryLookups,
     pub(crate) writer: &'a Rc<Writer<I>>,
     pub(crate) producers: &'a RefCell<Producers>,
     pub(crate) checkpointer: &'a Checkpointer<I>,
@@ -58,6 +62,11 @@ impl<I: Io> Appender<'_, I> {
     ) -> Result<Appended, AppendError> {
         let state = self.state;
         state.may_append()?;
+        if self.producers.borrow().has_forgotten()
+            && let Some(original) = self.find_original(batch)?
+        {
+            return Ok(self.duplicate(Repeated::This(original)));
+        }
         if let Some(known) = self.appended_before(batch)? {
             return Ok(known);
         }
@@ -238,31 +247,43 @@ impl<I: Io> Appender<'_, I> {
             return Ok(None);
         };
         let repeated = self.producers.borrow().check(&batch)?;
-        Ok(repeated.map(|repeated| {
-            let (known, next_offset, forgotten) = match repeated {
-                Repeated::This(known) => (known, Offset(known.last_offset.0 + 1), false),
-                Repeated::Before(known) => (known, known.base_offset, true),
-            };
-            Appended {
-                base_offset: known.base_offset,
-                next_offset,
-                // Of one that was deleted since, nobody needs to know.
-                leader_epoch: self
-                    .state
-                    .epochs
-                    .borrow()
-                    .at(known.base_offset)
-                    .unwrap_or_default(),
-                log_append_time_ms: known.log_append_time_ms,
-                duplicate: true,
-                forgotten,
-            }
-        }))
+        Ok(repeated.map(|repeated| self.duplicate(repeated)))
     }
 
-    /// Waits until there may be memory for a batch of `bytes` bytes, or until the log takes no more batches.
+    fn find_original(&self, batch: &Batch<'_>) -> Result<Option<ProducerBatch>, AppendError> {
+        let searcher = || Searcher {
+            state: self.state.clone(),
+            reader: self.reader.clone(),
+        };
+        (self.retry_lookups).find_original(batch, &self.producers.borrow(), searcher)
+    }
+
+    fn duplicate(&self, repeated: Repeated) -> Appended {
+        let (known, next_offset, forgotten) = match repeated {
+            Repeated::This(known) => (known, Offset(known.last_offset.0 + 1), false),
+            Repeated::Before(known) => (known, known.base_offset, true),
+        };
+        Appended {
+            base_offset: known.base_offset,
+            next_offset,
+            // Of one that was deleted since, nobody needs to know.
+            leader_epoch: self
+                .state
+                .epochs
+                .borrow()
+                .at(known.base_offset)
+                .unwrap_or_default(),
+            log_append_time_ms: known.log_append_time_ms,
+            duplicate: true,
+            forgotten,
+        }
+    }
+
+    /// Waits until an append of `bytes` bytes may no longer be busy, or until the log takes no more batches.
     pub async fn room(self, bytes: usize) {
-        self.writer.room(bytes).await;
+        if !self.retry_lookups.wait().await {
+            self.writer.room(bytes).await;
+        }
     }
 
     fn must_roll(

@@ -151,7 +151,7 @@ impl<I: Io> Checkpointer<I> {
         let suffix_start = active.index_stored_bytes.get();
         let index_suffix = (active.index.borrow().as_ref()).map(|it| it.suffix(suffix_start));
         let interim = InterimCheckpoint {
-            checkpoint: self.snapshot(&active, producers.borrow().clone(), false),
+            checkpoint: self.snapshot(&active, self.storable(producers), false),
             suffix_start,
             index_suffix: index_suffix.expect("the active segment's index is loaded"),
         };
@@ -232,7 +232,7 @@ impl<I: Io> Checkpointer<I> {
         let (checkpoint, index) = match self.is_held() {
             true => (self.of_start(&producers.borrow()), None),
             false => (
-                self.snapshot(&active, producers.borrow().clone(), clean),
+                self.snapshot(&active, self.storable(producers), clean),
                 self.index_to_store(&active, clean),
             ),
         };
@@ -319,6 +319,15 @@ impl<I: Io> Checkpointer<I> {
             .as_ref()
             .filter(|_| clean && grown > 0 || grown >= worth_storing)?;
         Some((index.encode(), index.covered_bytes()))
+    }
+
+    /// A copy of the producer state, as far as the feature level allows it in a checkpoint.
+    pub(super) fn storable(&self, producers: &RefCell<Producers>) -> Producers {
+        let mut producers = producers.borrow().clone();
+        if !self.state.shared.stores_evictions.get() {
+            producers.evicted = Default::default();
+        }
+        producers
     }
 
     fn snapshot(&self, active: &Segment<I>, producers: Producers, clean: bool) -> Checkpoint {

@@ -22,6 +22,7 @@ use crate::log::read::reader::Reader;
 use crate::log::recovery::loss::{self, Loss};
 use crate::log::recovery::open::recover;
 use crate::log::retention::{Retention, RetentionState};
+use crate::log::retry_lookup::RetryLookups;
 use crate::log::segments::allocator::SegmentAllocator;
 use crate::log::segments::set::SegmentSet;
 use crate::log::shared::LogShared;
@@ -53,6 +54,7 @@ pub(super) struct Parts<I: Io> {
     pub(super) allocator: Rc<SegmentAllocator<I>>,
     pub(super) cleaner: CleanerStatus,
     pub(super) producer_account: ProducerAccount,
+    pub(super) retry_lookups: RetryLookups,
     abort_index: AbortIndexState,
     pub(super) loss: Cell<Option<Loss>>,
     retention: RetentionState,
@@ -129,6 +131,7 @@ impl<I: Io> Log<I> {
             cleaner: CleanerStatus::new(found.cleaner),
             producers,
             appender: AppendState::default(),
+            retry_lookups: RetryLookups::default(),
             abort_index: AbortIndexState::default(),
             loss: Cell::new(found.loss),
             retention: RetentionState::default(),
@@ -171,6 +174,8 @@ impl<I: Io> Log<I> {
     pub fn appender(&self) -> Appender<'_, I> {
         Appender {
             state: &self.0.state,
+            reader: &self.0.reader,
+            retry_lookups: &self.0.retry_lookups,
             writer: &self.0.writer,
             producers: &self.0.producers,
             checkpointer: &self.0.checkpointer,
@@ -327,13 +332,25 @@ impl<I: Io> Log<I> {
         let config = self.config();
         let unflushed = u64::try_from(end.0 - self.flushed().0).unwrap_or(0);
         let is_due = unflushed >= config.flush_messages.max(1);
+        if is_due {
+            self.start_flush(end);
+        }
+        is_due
+    }
+
+    /// Makes sure that the records before `end` are flushed without delay.
+    pub fn start_flush(&self, end: Offset) {
         // Without write caching every write is a flush.
-        if is_due && config.write_caching {
+        if self.config().write_caching {
             let writer = Rc::clone(&self.0.writer);
             // The producer's own wait sees a failure.
             (self.0.state.io).spawn(async move { drop(writer.sync_until(end).await) });
         }
-        is_due
+    }
+
+    /// Whether records can reach [`Level::Kept`] before they are flushed.
+    pub fn keeps_before_flush(&self) -> bool {
+        self.config().write_caching || !self.0.state.shared.is_drained()
     }
 
     // Health.

@@ -51,6 +51,7 @@ pub mod record_stream;
 mod recovery;
 pub mod remote;
 mod retention;
+mod retry_lookup;
 mod rewind;
 mod segments;
 mod shared;

@@ -10,6 +10,7 @@
 //! Compaction removes the last batches of a producer that has expired or was evicted, and may keep older ones. State that is derived from
 //! such a log may be behind the producer, which is then allowed to skip sequences once.
 
+pub(crate) mod evicted;
 pub(crate) mod eviction;
 mod failover;
 mod id_map;
@@ -20,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use wire::marker::TransactionMarker;
 
+use self::evicted::{EvictedProducers, EvictedRange};
 use self::eviction::{Activity, Class, Counts, EvictionOrder};
 use self::failover::FailoverBatches;
 use self::id_map::IdMap;
@@ -58,12 +60,15 @@ pub struct Producers {
     /// Has each producer with a state or a marker once. It is built on first use.
     order: Option<EvictionOrder>,
     evictions: Counts,
+    pub(crate) evicted: EvictedProducers,
 }
 
 /// Compares what a checkpoint stores.
 impl PartialEq for Producers {
     fn eq(&self, other: &Producers) -> bool {
-        self.iter().eq(other.iter()) && self.transactions == other.transactions
+        self.iter().eq(other.iter())
+            && self.transactions == other.transactions
+            && self.evicted == other.evicted
     }
 }
 
@@ -88,6 +93,30 @@ impl Producers {
             Err(_) if self.skips_forgotten(batch) => Ok(None),
             checked => checked,
         }
+    }
+
+    /// False unless a producer was evicted or has expired.
+    #[inline]
+    pub(crate) fn has_forgotten(&self) -> bool {
+        self.has_forgotten
+    }
+
+    /// Puts back what a checkpoint stored.
+    pub(crate) fn restore_evicted(&mut self, evicted: EvictedProducers) {
+        self.has_forgotten = true;
+        self.evicted = evicted;
+    }
+
+    /// Where the log may have the batch although it is not remembered.
+    pub(crate) fn evicted_range(&self, batch: &Sequenced) -> Option<EvictedRange> {
+        let range = self.evicted.range_of(batch.producer_id)?;
+        let producer = self.states.get(&batch.producer_id);
+        let is_known = producer.is_some_and(|it| !it.batches.is_empty())
+            && !matches!(
+                self.check_known(batch),
+                Err(AppendError::OutOfOrderSequence { .. })
+            );
+        (!is_known).then(|| range.clone())
     }
 
     #[inline]
@@ -369,6 +398,7 @@ impl Producers {
     pub(crate) fn expire(&mut self, now_ms: i64, expiration_ms: i64) {
         self.failover.expire(now_ms);
         let is_recent = |ms: i64| now_ms.saturating_sub(ms) < expiration_ms;
+        self.evicted.expire(is_recent);
         let mut markers = std::mem::take(&mut self.transactions.last_markers);
         let entries = self.states.len() + markers.len();
         let open = self.transactions.open();
@@ -473,6 +503,17 @@ impl Producers {
     }
 
     fn evict(&mut self, id: i64, class: Class) {
+        if let Some(producer) = self.states.get(&id)
+            && let Some((first, last)) = producer.batches.front().zip(producer.batches.back())
+        {
+            let range = EvictedRange {
+                ids: id..=id,
+                first_offset: first.base_offset,
+                last_batches: last.base_offset..=last.base_offset,
+                active_ms: producer.last_ms,
+            };
+            self.evicted.add(range, self.states.len());
+        }
         self.states.remove(&id);
         self.transactions.last_markers.remove(&id);
         self.evictions[class as usize] += 1;

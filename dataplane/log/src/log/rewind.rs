@@ -21,7 +21,7 @@ impl<I: Io> Truncation<'_, I> {
             (segments.into_iter()).partition(|segment| segment.base < point.segment);
         let mut epochs = self.state.epochs.borrow().clone();
         epochs.truncate(point.offset);
-        let mut producers = self.log.0.producers.borrow().clone();
+        let mut producers = self.log.0.checkpointer.storable(&self.log.0.producers);
         let first_removed = self.first_removed(&producers, &removed, point).await?;
         producers.rewind(point.offset, &first_removed);
         Ok(Checkpoint {

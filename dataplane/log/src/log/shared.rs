@@ -19,7 +19,11 @@ use crate::log::segments::spare::SpareSegments;
 use crate::log::write::load::WriteLoad;
 use crate::log::write::roll_schedule::RollSchedule;
 use crate::log::write::starvation::Starvation;
+use crate::task::log_limit::LogLimit;
 use crate::task::turns::Turns;
+
+/// Each holds one read in memory.
+const RETRY_LOOKUPS_AT_ONCE: usize = 4;
 
 pub struct LogShared {
     #[doc(hidden)]
@@ -43,6 +47,9 @@ pub struct LogShared {
     pub(crate) uncheckpointed_bytes_max: Cell<Option<u64>>,
     pub(crate) synced_segments: RefCell<SyncedSegments>,
     pub(crate) deletions: Turns,
+    pub(crate) retry_lookups: Turns,
+    pub(crate) lookup_warnings: LogLimit,
+    pub(crate) stores_evictions: Cell<bool>,
     pub(crate) rolls: RollSchedule,
     kept: Option<KeptMemory>,
     recycled: Cell<u64>,
@@ -99,6 +106,9 @@ impl LogShared {
             uncheckpointed_bytes_max: Cell::new(None),
             synced_segments: RefCell::default(),
             deletions: Turns::new(DELETIONS_AT_ONCE),
+            retry_lookups: Turns::new(RETRY_LOOKUPS_AT_ONCE),
+            lookup_warnings: LogLimit::default(),
+            stores_evictions: Cell::new(false),
             rolls: RollSchedule::default(),
             kept,
             recycled: Cell::new(0),
@@ -116,6 +126,11 @@ impl LogShared {
     /// journal then keep about `uncheckpointed_bytes_max` or less after their recovery points.
     pub fn allow_interim_checkpoints(&self, uncheckpointed_bytes_max: u64) {
         (self.uncheckpointed_bytes_max).set(Some(uncheckpointed_bytes_max));
+    }
+
+    /// Lets checkpoints say where the batches of evicted producers are. Earlier releases cannot read those.
+    pub fn allow_stored_evictions(&self) {
+        self.stores_evictions.set(true);
     }
 
     /// Whether all logs of the shard are stalled: the disk is full, or logs that cannot write hold the memory.

@@ -346,6 +346,7 @@ impl<I: Io> Truncation<'_, I> {
         (parts.checkpointer.unreliable_from).set(found.unreliable_from);
         parts.reader.record_skipped(found.skipped);
         parts.producers.replace(found.producers);
+        parts.retry_lookups.clear();
         self.log.abort_index().clear_cache();
         parts.cleaner.state.replace(found.cleaner);
         parts.loss.set(found.loss);

@@ -150,8 +150,10 @@ pub struct Appended {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
-    #[error("the write buffer is full; retry later")]
+    #[error("the write buffer is full, or the log is looking for the batch; retry later")]
     Busy,
+    #[error("the batch may be a retry, and the log cannot be read to find out")]
+    Unreadable,
     #[error("the log is offline after an I/O error")]
     Poisoned,
     #[error("the log is stalled: out of disk space, memory or file descriptors")]

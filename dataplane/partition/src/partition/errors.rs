@@ -8,7 +8,9 @@ pub(super) fn append_error_code(error: &AppendError) -> ErrorCode {
     match error {
         // The produce handler waits for room instead.
         AppendError::Busy => ErrorCode::RequestTimedOut,
-        AppendError::Poisoned | AppendError::Stalled => ErrorCode::KafkaStorageError,
+        AppendError::Poisoned | AppendError::Stalled | AppendError::Unreadable => {
+            ErrorCode::KafkaStorageError
+        }
         AppendError::Closed => ErrorCode::NotLeaderOrFollower,
         AppendError::TooLarge => ErrorCode::MessageTooLarge,
         AppendError::Invalid | AppendError::OutOfOrder => ErrorCode::InvalidRecord,

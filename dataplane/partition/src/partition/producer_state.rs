@@ -30,7 +30,7 @@ impl<I: Io> Partitions<I> {
                 evicted = established,
                 producers,
                 producers_max,
-                "evicting idle producers before producer.id.expiration.ms; a late retry of theirs may be duplicated. Reuse producers, or \
+                "evicting idle producers before producer.id.expiration.ms; their next batches wait while the log is searched for a retry. Reuse producers, or \
                  raise --memory if the shard is at producers_max"
             );
         }

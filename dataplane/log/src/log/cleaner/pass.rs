@@ -19,6 +19,7 @@ use crate::log::cleaner::types::CleanError;
 use crate::log::format::filler::emptied;
 use crate::log::handle::Log;
 use crate::log::limits::{CLEANER_MERGED_SEGMENTS_MAX, CLEANER_RETENTION_PERIODS};
+use crate::log::producers::evicted::EvictedProducers;
 use crate::log::record_stream::RecordStream;
 use crate::log::segments::segment::Segment;
 use crate::log::types::Offset;
@@ -57,6 +58,7 @@ pub(super) async fn run<I: Io>(
             log_start,
             filter: Filter::new(&map, map_end, plan.tombstones_end),
             producer_batches: log.0.producers.borrow().batch_offsets(),
+            evicted: log.0.producers.borrow().evicted.clone(),
             aborted: AbortedBatches::new(log, dirty.end),
             markers: Markers::new(plan.markers_end),
             unprepared_end: Some(dirty.end),
@@ -145,6 +147,8 @@ struct Pass<'a, I: Io> {
     filter: Filter<'a>,
     /// The base offsets of the batches that the producer state remembers. They stay, even empty, so that a new replica learns it too.
     producer_batches: BTreeSet<Offset>,
+    /// Their batches stay too, so that a retry is found.
+    evicted: EvictedProducers,
     aborted: AbortedBatches<'a, I>,
     markers: Markers,
     /// The planned end, until it was stored before the first swap.
@@ -286,6 +290,9 @@ impl<'a, I: Io> Pass<'a, I> {
     }
 
     fn is_producer_batch(&self, header: &BatchHeader) -> bool {
-        header.producer_id >= 0 && self.producer_batches.contains(&Offset(header.base_offset))
+        let offset = Offset(header.base_offset);
+        let is_evicted = self.evicted.covers(header.producer_id, offset);
+        header.base_sequence >= 0 && is_evicted
+            || header.producer_id >= 0 && self.producer_batches.contains(&offset)
     }
 }

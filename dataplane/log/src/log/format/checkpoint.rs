@@ -8,8 +8,10 @@
 //!        | epochs: count u32 x { epoch i32, start i64 }
 //!        | closed segments: count u32 x { base i64, next i64, bytes u64, max timestamp i64, its batch's offset i64 }
 //!        | producers: count u32 x { id i64, epoch i16, last ms i64, records in a row u32, count u8 x { sequences 2 x i32, offsets 2 x i64, time i64 } }
-//!        | transactions (transactions.rs) | crc32c
+//!        | transactions (transactions.rs)
+//!        | evicted producers: count u32 x { ids 2 x i64, first offset i64, last batches 2 x i64, active ms i64 } | crc32c
 //! ```
+//! A log without evicted producers is stored as version 4, which ends after the transactions.
 //! A log without transaction state is stored as version 3, which ends after the producers, so that earlier programs can open it.
 //! Version 1 had no high watermark: of a log that no other broker had a copy of, it is the recovery point. Up to version 2 nobody knew of
 //! producers' records beyond their batches here.
@@ -23,6 +25,7 @@ use crate::log::format::codec::{CodecError, Decoder, Encoder};
 use crate::log::format::index::Index;
 use crate::log::format::transactions;
 use crate::log::limits::{EPOCHS_MAX, PRODUCER_BATCHES, PRODUCERS_MAX, SEGMENTS_MAX};
+use crate::log::producers::evicted::{EvictedProducers, EvictedRange, RANGES_MAX};
 use crate::log::producers::{Producer, ProducerBatch, Producers};
 use crate::log::types::Offset;
 
@@ -30,10 +33,12 @@ use crate::log::types::Offset;
 pub(crate) const CHECKPOINT_FILE: &str = "checkpoint";
 
 const MAGIC: u32 = u32::from_be_bytes(*b"MRCP");
-const VERSION: u16 = 4;
+const VERSION: u16 = 5;
+const VERSION_WITHOUT_EVICTIONS: u16 = 4;
 const VERSION_WITHOUT_TRANSACTIONS: u16 = 3;
 const EPOCH_BYTES: usize = 12;
 const SEGMENT_BYTES: usize = 40;
+const EVICTED_RANGE_BYTES: usize = 48;
 const PRODUCER_BYTES_MIN: usize = 19;
 
 /// Up to here everything is flushed, and needs no check.
@@ -120,9 +125,12 @@ impl Checkpoint {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let bytes = 64 + self.segments.len() * SEGMENT_BYTES + self.producers.len() * 180;
-        let version = match self.producers.transactions.is_empty() {
-            true => VERSION_WITHOUT_TRANSACTIONS,
-            false => VERSION,
+        let version = if !self.producers.evicted.ranges().is_empty() {
+            VERSION
+        } else if !self.producers.transactions.is_empty() {
+            VERSION_WITHOUT_EVICTIONS
+        } else {
+            VERSION_WITHOUT_TRANSACTIONS
         };
         let mut encoder = Encoder::new(MAGIC, version, bytes);
         encoder.u8(u8::from(self.clean));
@@ -155,6 +163,9 @@ impl Checkpoint {
         }
         if version > VERSION_WITHOUT_TRANSACTIONS {
             transactions::encode_state(&mut encoder, &self.producers.transactions);
+        }
+        if version > VERSION_WITHOUT_EVICTIONS {
+            encode_evicted(&mut encoder, &self.producers.evicted);
         }
         encoder.finish()
     }
@@ -280,7 +291,36 @@ fn decode_producers(decoder: &mut Decoder<'_>, version: u16) -> Result<Producers
     if version > VERSION_WITHOUT_TRANSACTIONS {
         producers.transactions = transactions::decode_state(decoder)?;
     }
+    if version > VERSION_WITHOUT_EVICTIONS {
+        producers.restore_evicted(decode_evicted(decoder)?);
+    }
     Ok(producers)
+}
+
+fn encode_evicted(encoder: &mut Encoder, evicted: &EvictedProducers) {
+    encoder.u32(evicted.ranges().len() as u32);
+    for range in evicted.ranges() {
+        encoder.i64(*range.ids.start());
+        encoder.i64(*range.ids.end());
+        encoder.i64(range.first_offset.0);
+        encoder.i64(range.last_batches.start().0);
+        encoder.i64(range.last_batches.end().0);
+        encoder.i64(range.active_ms);
+    }
+}
+
+fn decode_evicted(decoder: &mut Decoder<'_>) -> Result<EvictedProducers, CodecError> {
+    let count = bounded(decoder.count(EVICTED_RANGE_BYTES)?, RANGES_MAX)?;
+    let ranges = (0..count).map(|_| {
+        Ok(EvictedRange {
+            ids: decoder.i64()?..=decoder.i64()?,
+            first_offset: Offset(decoder.i64()?),
+            last_batches: Offset(decoder.i64()?)..=Offset(decoder.i64()?),
+            active_ms: decoder.i64()?,
+        })
+    });
+    let ranges = ranges.collect::<Result<_, CodecError>>()?;
+    EvictedProducers::from_ranges(ranges).ok_or(CodecError::Malformed)
 }
 
 #[cfg(test)]
@@ -339,6 +379,22 @@ mod tests {
             ..checkpoint()
         };
         assert_eq!(Checkpoint::decode(&oldest), Ok(without));
+    }
+
+    #[test]
+    fn a_checkpoint_with_evicted_producers_is_still_read() {
+        let range = EvictedRange {
+            ids: 1..=3,
+            first_offset: Offset(10),
+            last_batches: Offset(20)..=Offset(30),
+            active_ms: 66,
+        };
+        let mut checkpoint = checkpoint();
+        let evicted = EvictedProducers::from_ranges(vec![range]).unwrap();
+        checkpoint.producers.restore_evicted(evicted);
+        let stored = golden("log-checkpoint.5", || checkpoint.encode());
+        assert_eq!(checkpoint.encode(), stored);
+        assert_eq!(Checkpoint::decode(&stored), Ok(checkpoint));
     }
 
     #[test]

@@ -67,7 +67,7 @@ pub(crate) enum Repeated {
 }
 
 /// What a producer's batch carries in its header.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sequenced {
     pub(crate) producer_id: i64,
     pub(crate) epoch: i16,
@@ -88,7 +88,21 @@ impl Sequenced {
         })
     }
 
-    pub(super) fn last_sequence(&self) -> i32 {
+    pub(crate) fn has_epoch_of(&self, other: &Sequenced) -> bool {
+        self.producer_id == other.producer_id && self.epoch == other.epoch
+    }
+
+    pub(crate) fn has_sequences_of(&self, other: &Sequenced) -> bool {
+        self.first_sequence == other.first_sequence
+            && self.last_offset_delta == other.last_offset_delta
+    }
+
+    pub(crate) fn is_after(&self, other: &Sequenced) -> bool {
+        let ahead = i64::from(self.first_sequence) - i64::from(other.first_sequence);
+        (1..ROW_MAX).contains(&ahead.rem_euclid(SEQUENCES))
+    }
+
+    pub(crate) fn last_sequence(&self) -> i32 {
         ((i64::from(self.first_sequence) + i64::from(self.last_offset_delta)) % SEQUENCES) as i32
     }
 
