@@ -57,7 +57,8 @@ pub(super) fn can_reserve(record: &TransactionRecord, markers: &MarkerProgress) 
 }
 
 /// The action to send for one that the rules chose. With `is_reserved`, the controllers hold a reservation in place of `record.open`.
-/// With `reserves`, a commit makes a new one.
+/// With `reserves`, a commit that bumps the epoch makes a new one. Without a bump, the next coordinator could not tell whether an abort is
+/// for the committed transaction, and must fail, or for one that was opened on the reservation.
 pub(super) fn for_controllers(
     action: TransactionAction,
     record: &TransactionRecord,
@@ -66,6 +67,15 @@ pub(super) fn for_controllers(
 ) -> TransactionAction {
     let unstored = record.open.iter().filter(|_| is_reserved);
     let mut opened: Vec<_> = unstored.flat_map(|it| &it.partitions).copied().collect();
+    let reserves = reserves
+        && matches!(
+            action,
+            TransactionAction::Decide {
+                ending: Ending::Committed,
+                previous: Some(_),
+                ..
+            }
+        );
     match action {
         TransactionAction::Add(added) => {
             opened.extend(added);
@@ -83,16 +93,14 @@ pub(super) fn for_controllers(
             marker_epoch,
             producer,
             previous,
-        } if !opened.is_empty() || reserves && ending == Ending::Committed => {
-            TransactionAction::Conclude(Box::new(Conclusion {
-                opened,
-                ending,
-                marker_epoch,
-                producer,
-                previous,
-                reserves: reserves && ending == Ending::Committed,
-            }))
-        }
+        } if !opened.is_empty() || reserves => TransactionAction::Conclude(Box::new(Conclusion {
+            opened,
+            ending,
+            marker_epoch,
+            producer,
+            previous,
+            reserves,
+        })),
         action => action,
     }
 }

@@ -1,13 +1,12 @@
-//! Transactions that open on a reservation, which the controllers learn of only afterwards.
+//! Transactions that open on a reservation, which the controllers learn of only afterwards. Only the new protocol makes one.
 
 use control_api::message::ConfigResource;
-use millrace_tests::cluster::transactional::calls::Protocol;
+use millrace_tests::cluster::transactional::calls::{Body, Protocol};
 use millrace_tests::cluster::transactional::producer::Instance;
 use millrace_tests::cluster::transactional::workload::input;
+use wire::ErrorCode;
 
-use crate::transactions_simulated::rig::{
-    LONG_TIMEOUT_MS, Rig, SHORT_TIMEOUT_MS, in_both_protocols,
-};
+use crate::transactions_simulated::rig::{LONG_TIMEOUT_MS, Rig, SHORT_TIMEOUT_MS, with_rig};
 
 /// Commits until the controllers hold a reservation. Returns the transactions.
 fn reserve(rig: &Rig, instance: &mut Instance) -> Vec<usize> {
@@ -33,8 +32,8 @@ fn changes(rig: &Rig) -> u64 {
 
 #[test]
 fn a_busy_producer_needs_one_change_per_transaction() {
-    in_both_protocols(&[], |rig, protocol| {
-        let mut instance = rig.instance(protocol, LONG_TIMEOUT_MS);
+    with_rig(&[], |rig| {
+        let mut instance = rig.instance(Protocol::V2, LONG_TIMEOUT_MS);
         let mut committed = reserve(rig, &mut instance);
         let before = changes(rig);
         committed.extend((0..20).map(|_| rig.commit_one(&mut instance)));
@@ -49,8 +48,8 @@ fn a_busy_producer_needs_one_change_per_transaction() {
 
 #[test]
 fn a_reservation_ends_when_the_producer_pauses() {
-    in_both_protocols(&[], |rig, protocol| {
-        let mut instance = rig.instance(protocol, LONG_TIMEOUT_MS);
+    with_rig(&[], |rig| {
+        let mut instance = rig.instance(Protocol::V2, LONG_TIMEOUT_MS);
         let mut committed = reserve(rig, &mut instance);
         rig.cluster.pass(2_000);
         assert!(rig.record().open.is_none() && rig.record().is_idle());
@@ -67,9 +66,9 @@ fn a_reservation_ends_when_the_producer_pauses() {
 
 #[test]
 fn markers_go_only_to_the_partitions_that_were_used() {
-    in_both_protocols(&[], |rig, protocol| {
+    with_rig(&[], |rig| {
         let other = [rig.create_unreplicated(2)];
-        let mut instance = rig.instance(protocol, LONG_TIMEOUT_MS);
+        let mut instance = rig.instance(Protocol::V2, LONG_TIMEOUT_MS);
         let mut committed = Vec::new();
         while rig.record().reservation().is_none_or(|it| it.len() < 2) {
             assert!(committed.len() < 10, "no reservation");
@@ -91,8 +90,8 @@ fn markers_go_only_to_the_partitions_that_were_used() {
 
 #[test]
 fn offsets_commit_with_a_transaction_that_opened_on_a_reservation() {
-    in_both_protocols(&[], |rig, protocol| {
-        let mut instance = rig.instance(protocol, LONG_TIMEOUT_MS);
+    with_rig(&[], |rig| {
+        let mut instance = rig.instance(Protocol::V2, LONG_TIMEOUT_MS);
         let mut committed = reserve(rig, &mut instance);
         committed.push(rig.open(&mut instance));
         rig.run(instance.send_offsets(&input(), 0..5)).unwrap();
@@ -105,9 +104,9 @@ fn offsets_commit_with_a_transaction_that_opened_on_a_reservation() {
 #[test]
 fn a_new_coordinator_commits_a_transaction_that_it_never_heard_of() {
     for writes_elsewhere in [false, true] {
-        in_both_protocols(&[], |rig, protocol| {
+        with_rig(&[], |rig| {
             let other = rig.create_unreplicated(2);
-            let mut instance = rig.instance(protocol, LONG_TIMEOUT_MS);
+            let mut instance = rig.instance(Protocol::V2, LONG_TIMEOUT_MS);
             let (mut committed, open) = open_and_restart(rig, &mut instance);
             if writes_elsewhere {
                 rig.run(instance.produce(&[other], 1)).unwrap();
@@ -121,8 +120,8 @@ fn a_new_coordinator_commits_a_transaction_that_it_never_heard_of() {
 
 #[test]
 fn a_new_instance_aborts_a_transaction_that_no_coordinator_heard_of() {
-    in_both_protocols(&[], |rig, protocol| {
-        let mut zombie = rig.instance(protocol, LONG_TIMEOUT_MS);
+    with_rig(&[], |rig| {
+        let mut zombie = rig.instance(Protocol::V2, LONG_TIMEOUT_MS);
         let (mut committed, _) = open_and_restart(rig, &mut zombie);
         let mut successor = zombie.successor(Protocol::V1);
         rig.run(successor.init()).unwrap();
@@ -138,8 +137,8 @@ fn a_new_instance_aborts_a_transaction_that_no_coordinator_heard_of() {
 
 #[test]
 fn a_leader_reports_an_abandoned_transaction_so_that_it_times_out() {
-    in_both_protocols(&[], |rig, protocol| {
-        let mut abandoned = rig.instance(protocol, SHORT_TIMEOUT_MS);
+    with_rig(&[], |rig| {
+        let mut abandoned = rig.instance(Protocol::V2, SHORT_TIMEOUT_MS);
         let (committed, _) = open_and_restart(rig, &mut abandoned);
         rig.wait_until("the transaction ends", |rig| rig.record().open.is_none());
         rig.run(abandoned.commit()).unwrap_err();
@@ -149,10 +148,10 @@ fn a_leader_reports_an_abandoned_transaction_so_that_it_times_out() {
 
 #[test]
 fn an_id_does_not_expire_before_a_leader_could_report_its_transaction() {
-    in_both_protocols(&[], |rig, protocol| {
+    with_rig(&[], |rig| {
         let configs = [("transactional.id.expiration.ms", "3000")];
         (rig.cluster).set_configs(ConfigResource::Broker(None), &configs);
-        let mut instance = rig.instance(protocol, LONG_TIMEOUT_MS);
+        let mut instance = rig.instance(Protocol::V2, LONG_TIMEOUT_MS);
         let (mut committed, open) = open_and_restart(rig, &mut instance);
         rig.cluster.pass(60_000);
         rig.run(instance.commit()).unwrap();
@@ -163,8 +162,8 @@ fn an_id_does_not_expire_before_a_leader_could_report_its_transaction() {
 
 #[test]
 fn an_unused_reservation_never_fences_its_producer() {
-    in_both_protocols(&[], |rig, protocol| {
-        let mut instance = rig.instance(protocol, SHORT_TIMEOUT_MS);
+    with_rig(&[], |rig| {
+        let mut instance = rig.instance(Protocol::V2, SHORT_TIMEOUT_MS);
         let mut committed = reserve(rig, &mut instance);
         rig.restart_all(|_| {});
         rig.cluster.pass(60_000);
@@ -173,6 +172,21 @@ fn an_unused_reservation_never_fences_its_producer() {
         assert_eq!(record.producer, instance.producer);
 
         committed.push(rig.commit_one(&mut instance));
+        rig.assert_committed(&committed);
+    });
+}
+
+#[test]
+fn an_old_client_cannot_abort_after_its_commit_and_a_failover() {
+    with_rig(&[], |rig| {
+        let mut instance = rig.instance(Protocol::V1, LONG_TIMEOUT_MS);
+        let committed = Vec::from_iter((0..3).map(|_| rig.commit_one(&mut instance)));
+        rig.restart_all(|_| {});
+        let abort = instance.call(Body::End { commit: false });
+        assert_eq!(
+            rig.deliver(rig.coordinator(), &abort),
+            ErrorCode::InvalidTxnState
+        );
         rig.assert_committed(&committed);
     });
 }
