@@ -19,6 +19,7 @@ from broker import Broker  # noqa: E402
 from share_client import ShareGroup  # noqa: E402
 
 MIB = 1 << 20
+WAITS = "millrace_share_dead_letter_waits"
 DEAD_LETTERS = {"errors.deadletterqueue.group.enable": "true"}
 
 
@@ -57,7 +58,7 @@ def create(cluster, topic, leader, configs):
     with connect(cluster) as broker:
         response = broker.do("CreateTopics", topics=[{"name": topic, "configs": settings, **placed}], timeout_ms=30_000)
     assert response["topics"][0]["error_code"] == 0, response
-    wait_until(lambda: stored(cluster, topic, leader) == [], f"a leader of {topic}")
+    wait_until(lambda: stored(cluster, topic, leader) is not None, f"a leader of {topic}")
 
 
 def reject(cluster, topic, jobs):
@@ -71,7 +72,6 @@ def reject(cluster, topic, jobs):
         member = group.consumer("p")
         member.await_records(add="a0")
         member.acknowledge(f"a0 0-{len(jobs) - 1} reject")
-        group.await_no_lag()
 
 
 @pytest.mark.parametrize("leader", [1, 2], ids=["same-broker", "other-broker"])
@@ -83,18 +83,27 @@ def test_a_dead_letter_has_its_record_if_that_fits_the_topic(cluster, topic, lea
     wait_until(lambda: values(stored(cluster, f"dlq.{topic}", leader)) == expected, "the letters", every=0.5)
 
 
-def test_dead_letters_follow_the_topics_codec_and_size_limit(cluster, topic):
+def test_dead_letters_follow_the_topics_codec_and_wait_at_its_size_limit(cluster, topic):
     create(cluster, f"dlq.{topic}", 2, DEAD_LETTERS | {"max.message.bytes": 4000, "compression.type": "snappy"})
     # The sizes cross the limit, also where only the codec's framing exceeds it.
     jobs = [os.urandom(size) for size in [*range(3400, 4000, 7), 10]]
     reject(cluster, topic, jobs)
+    wait_until(lambda: cluster.metric(WAITS) and values(stored(cluster, f"dlq.{topic}", 2)), "a letter that waits")
+    assert len(values(stored(cluster, f"dlq.{topic}", 2))) < len(jobs)
+    millrace_command.output("topic", "alter", f"dlq.{topic}", "--set", "max.message.bytes=5000", "--bootstrap", cluster.bootstrap)
     wait_until(lambda: len(values(stored(cluster, f"dlq.{topic}", 2))) == len(jobs), "the letters")
     batches = stored(cluster, f"dlq.{topic}", 2)
     assert {batch["attributes"] for batch in batches} == {records.CODECS["snappy"][0]}
-    letters = values(batches)
-    assert all(letter in (None, records.shown(job)) for letter, job in zip(letters, jobs, strict=True))
-    assert letters[0] and letters[-2] is None and letters[-1]
-    assert cluster.metric("millrace_share_oversized_dead_letters_total") == letters.count(None)
+    assert values(batches) == list(map(records.shown, jobs))
+
+
+def test_a_dead_letter_waits_for_its_topic(cluster, topic):
+    reject(cluster, topic, [b"job"])
+    wait_until(lambda: f"topic dlq.{topic} does not exist" in cluster.log(), "the refusal")
+    assert cluster.metric("millrace_share_dropped_dead_letters_total") == 0
+    create(cluster, f"dlq.{topic}", 1, DEAD_LETTERS)
+    wait_until(lambda: values(stored(cluster, f"dlq.{topic}")) == ["job"], "the letter")
+    wait_until(lambda: cluster.metric(WAITS) == 0, "the wait to end")
 
 
 def test_a_mirror_gets_no_dead_letters():
@@ -104,7 +113,7 @@ def test_a_mirror_gets_no_dead_letters():
         millrace_command.output("mirror", "create", "move", "--source", source.bootstrap, *target)
         wait_until(lambda: stored(copy, "dlq.jobs") == [], "the mirrored topic")
         reject(copy, "jobs", [b"job"])
-        wait_until(lambda: copy.metric("millrace_share_dropped_dead_letters_total") == 1, "a dropped letter")
+        wait_until(lambda: copy.metric(WAITS) == 1, "a letter that waits")
         with connect(source) as broker:
             broker.produce("dlq.jobs", records.batch(b"original"))
         assert wait_until(lambda: values(stored(copy, "dlq.jobs")), "the copy") == ["original"]

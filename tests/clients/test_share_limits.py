@@ -15,6 +15,7 @@ sys.path.append(str(Path(__file__).parents[1] / "conformance"))
 
 import records  # noqa: E402
 from broker import Broker  # noqa: E402
+from scenarios.share_configs import TOPIC  # noqa: E402
 from scenarios.share_dead_letters import dead_letter_topic, read  # noqa: E402
 from share_client import ShareGroup, config_change  # noqa: E402
 from share_consumer import LOAD_MS, by_partition  # noqa: E402
@@ -81,7 +82,7 @@ def test_a_fetch_without_controllers_waits_once_and_delivers_nothing(cluster, gr
     assert not any(acquired(group, response, partition) for partition in ALL.split())
 
 
-def test_a_compacted_topic_gets_the_dead_letters_that_have_keys(cluster, group):
+def test_a_dead_letter_without_a_key_waits_while_its_topic_is_compacted(cluster, group):
     topic = dead_letter_topic(group, cleanup_policy="compact")
     start(group, errors_deadletterqueue_topic_name=topic, errors_deadletterqueue_copy_record_enable="true")
     keyed = b"".join(records.record(b"value", delta, key) for delta, key in enumerate([b"first", None, b"last"]))
@@ -89,15 +90,17 @@ def test_a_compacted_topic_gets_the_dead_letters_that_have_keys(cluster, group):
     member = group.consumer("p")
     member.await_records(add="a0")
     member.acknowledge("a0 0-2 reject")
-    wait_until(lambda: cluster.metric("millrace_share_dropped_dead_letters_total"), "a dropped letter")
-    assert cluster.metric("millrace_share_dropped_dead_letters_total") == 1
-    assert len(read(group, 0)) == 2
+    wait_until(lambda: cluster.metric("millrace_share_dead_letter_waits") and read(group, 0), "a letter that waits")
+    assert len(read(group, 0)) == 1
 
     def status():
         done = cluster.execute("controller", "status")
         return done.stdout + done.stderr
 
-    wait_until(lambda: "group workers" in status().partition("dead letters: broker 1 dropped some")[2], "a warning in status")
+    wait_until(lambda: "group workers" in status().partition("dead letters: broker 1 could not write some")[2], "a warning in status")
+    group.broker.do("IncrementalAlterConfigs", resources=config_change(TOPIC, topic, {"cleanup.policy": "delete"}))
+    group.await_no_lag()
+    assert len(read(group, 0)) == 3
     refused = cluster.execute("controller", "groups", "reset-offsets", "workers", "--to-earliest")
     assert "workers is a share group" in refused.stderr
 

@@ -407,7 +407,7 @@ fn requests_in_flight_do_not_take_the_same_room() {
 }
 
 #[test]
-fn a_share_group_expires_from_level_11_on_unless_it_was_reset() {
+fn a_share_group_expires_only_by_the_command_of_an_earlier_release() {
     use control_api::groups::roster::{RosterKind, RosterUpdate};
 
     let emptied = || {
@@ -426,9 +426,14 @@ fn a_share_group_expires_from_level_11_on_unless_it_was_reset() {
             now_ms,
             retention_ms: 500,
         };
-        for groups in leader.state.expired(expiry) {
-            (leader.state).apply(&OffsetsCommand::ExpireOffsets { expiry, groups });
-        }
+        assert!(leader.state.expired(expiry).is_empty());
+        let groups = Vec::from(
+            ["abandoned", "reset"].map(|name| crate::command::ExpiredGroup {
+                group: name.to_owned(),
+                partitions: Vec::new(),
+            }),
+        );
+        (leader.state).apply(&OffsetsCommand::ExpireOffsets { expiry, groups });
         leader.state.usage().share_partitions
     };
     let mut leader = Leader::new(Level::SHARE_GROUPS);

@@ -5,6 +5,9 @@
 //! partition for the retention time, or when the time that its client asked for is over, and a group goes with its last
 //! offset. A group that has members is left to `unsubscribed.rs`; one that had some is as old as its last generation. Below feature level 5 only
 //! its coordinator knows whether a group with generations has members: such a one is left alone too.
+//!
+//! A share group is never proposed, as in Kafka, because its next members would skip the records that wait. Earlier releases proposed them,
+//! so `apply` still removes one.
 
 use super::{Committed, ConsumerGroup, OffsetsState};
 use crate::command::{ExpiredGroup, Expiry};
@@ -44,7 +47,7 @@ impl OffsetsState {
         for (name, group) in self
             .groups
             .iter()
-            .filter(|(_, group)| group.may_expire(self.feature_level))
+            .filter(|(_, group)| !group.is_share_group() && group.may_expire(self.feature_level))
         {
             if self.staged.has_group(name) {
                 continue;

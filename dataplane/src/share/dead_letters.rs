@@ -1,12 +1,12 @@
 //! Writes rejected and exhausted records to a group's dead-letter topic (KIP-1191).
 //!
-//! The intent is stored first and the result last, so a failover repeats an unfinished write and may duplicate a letter. A topic that is
-//! missing or refuses the letters does not hold up the group: they are dropped, as in Kafka, with a warning.
+//! The intent is stored first and the result last, so a failover repeats an unfinished write and may duplicate a letter. While the topic is
+//! missing or refuses the letters, their records stay unfinished. Kafka drops them.
 
 use super::letter::{LetterBatch, Limits, Source};
 use super::partition::SharePartition;
 use super::store::Store;
-use crate::io::Io;
+use crate::io::{Instant, Io};
 use crate::log::gate::Gate;
 use crate::partition::batch_admission::{self, Author};
 use crate::shard::reconcile::configs_of_broker;
@@ -21,6 +21,7 @@ use control_api::ids::TopicId;
 use control_api::message::{ControlError, NewTopic};
 use control_api::share::PartitionId;
 use dataplane_partition::share::window::DeadLetters;
+use std::cell::Cell;
 use std::rc::Rc;
 use wire::ErrorCode;
 
@@ -28,6 +29,10 @@ const LETTERS_PER_BATCH_MAX: i64 = 500;
 /// Each write holds a batch in memory.
 const WRITES_AT_ONCE_MAX: usize = 4;
 const RETRY_MS: u64 = 500;
+/// A refusal lasts until an operator acts.
+const REFUSED_RETRY_MS: u64 = 2_000;
+/// How often a shard tells the controllers that letters wait.
+const REPORT_INTERVAL_MS: u64 = 10_000;
 const ENABLE_KEY: &str = "errors.deadletterqueue.group.enable";
 
 pub(super) struct DeadLetterWriter<I: Io> {
@@ -37,6 +42,7 @@ pub(super) struct DeadLetterWriter<I: Io> {
     size_warnings: LogLimit,
     drop_warnings: LogLimit,
     retry_warnings: LogLimit,
+    next_report: Cell<Instant>,
 }
 
 struct Target {
@@ -45,17 +51,16 @@ struct Target {
     copies_records: bool,
 }
 
-/// How many letters of a successful write are incomplete.
-struct Omissions {
-    /// Left out for lack of a key.
-    keyless: u64,
-    /// Written without their records.
-    oversized: u64,
+enum Outcome {
+    /// So many letters lack their records, which no topic could take.
+    Written { oversized: u64 },
+    /// The group has no dead-letter topic any more.
+    Unwanted,
 }
 
 enum Failure {
     Temporary(String),
-    Permanent(String),
+    Refused(String),
 }
 
 impl<I: Io> DeadLetterWriter<I> {
@@ -67,6 +72,7 @@ impl<I: Io> DeadLetterWriter<I> {
             size_warnings: LogLimit::default(),
             drop_warnings: LogLimit::default(),
             retry_warnings: LogLimit::default(),
+            next_report: Cell::default(),
         }
     }
 
@@ -79,94 +85,107 @@ impl<I: Io> DeadLetterWriter<I> {
         }
         let (writer, partition, io) = (self.clone(), partition.clone(), &partition.shard.io);
         io.spawn(async move {
+            let (io, waiting) = (&partition.shard.io, &partition.metrics().dead_letter_waits);
+            let mut is_waiting = false;
             while partition.log().is_ok() && !partition.window().dead_letters(1).is_empty() {
-                if !writer.write_some(&partition).await {
-                    let io = &partition.shard.io;
-                    io.sleep_until(io.now().after_ms(RETRY_MS)).await;
+                let result = writer.write_some(&partition).await;
+                waiting.add(i64::from(result.is_err()) - i64::from(is_waiting));
+                is_waiting = result.is_err();
+                if let Err(failure) = result {
+                    let pause_ms = writer.report(&partition, &failure);
+                    io.sleep_until(io.now().after_ms(pause_ms)).await;
                 }
             }
+            waiting.sub(is_waiting.into());
             partition.is_writing_letters.set(false);
         });
     }
 
-    /// False if it has to be tried again.
-    async fn write_some(&self, partition: &Rc<SharePartition<I>>) -> bool {
+    async fn write_some(&self, partition: &Rc<SharePartition<I>>) -> Result<(), Failure> {
         let (io, metrics) = (&partition.shard.io, partition.metrics());
         let _turn = self.turns.take(io).await;
         let mut letters = partition.window().dead_letters(LETTERS_PER_BATCH_MAX);
-        let result = write(partition, &mut letters, &self.large_lock).await;
+        let outcome = write(partition, &mut letters, &self.large_lock).await?;
         let count = letters
             .iter()
             .map(|it| (it.offsets.end - it.offsets.start) as u64)
             .sum();
         let (group, first_offset) = (&partition.group, letters.first().map(|it| it.offsets.start));
-        let source = partition
-            .log()
-            .map(|log| log.identity().to_string())
-            .unwrap_or_default();
-        let report_dropped = |count: u64, reason: &str| {
-            metrics.dropped_dead_letters.inc_by(count);
-            if let Some(suppressed) = self.drop_warnings.allow(io.now()) {
-                tracing::warn!(
-                    ?group,
-                    partition = source,
-                    first_offset,
-                    count,
-                    ?reason,
-                    suppressed,
-                    "dropped dead letters"
-                );
-                let shard = partition.shard.clone();
-                let report = ReportFailure {
-                    broker: shard.broker,
-                    kind: FailureKind::DeadLetters,
-                    text: format!("group {group}, partition {source}: {reason}"),
-                };
-                io.spawn(async move { drop(shard.peers.call_controller(report).await) });
-            }
-        };
-        match result {
-            Ok(Omissions { keyless, oversized }) => {
-                metrics.dead_letters.inc_by(count - keyless);
+        match outcome {
+            Outcome::Written { oversized } => {
+                metrics.dead_letters.inc_by(count);
                 (partition.shard.metrics.families.oversized_dead_letters).inc_by(oversized);
-                if keyless > 0 {
-                    report_dropped(keyless, "the topic is compacted, and they have no key");
-                }
                 if oversized > 0
                     && let Some(suppressed) = self.size_warnings.allow(io.now())
                 {
                     tracing::warn!(
                         ?group,
-                        partition = source,
+                        partition = source_name(partition),
                         first_offset,
                         count = oversized,
                         suppressed,
-                        "records are too large to copy; raise the dead-letter topic's max.message.bytes"
+                        "records are too large for any batch; their dead letters only name them"
                     );
                 }
             }
-            Err(Failure::Temporary(reason)) => {
-                metrics.dead_letter_retries.inc();
-                if let Some(suppressed) = self.retry_warnings.allow(io.now()) {
+            Outcome::Unwanted => {
+                metrics.dropped_dead_letters.inc_by(count);
+                if let Some(suppressed) = self.drop_warnings.allow(io.now()) {
                     tracing::warn!(
                         ?group,
-                        partition = source,
-                        ?reason,
+                        partition = source_name(partition),
+                        first_offset,
+                        count,
                         suppressed,
-                        "cannot write dead letters; retrying"
+                        "dropped dead letters, because the group has no dead-letter topic any more"
                     );
                 }
-                return false;
             }
-            Err(Failure::Permanent(reason)) => report_dropped(count, &reason),
         }
         partition.change(|window, _| {
             letters.iter().for_each(|it| window.finish(&it.offsets));
             window.settle();
         });
         self.store.flush(partition);
-        true
+        Ok(())
     }
+
+    /// Returns the pause before the next attempt.
+    fn report(&self, partition: &SharePartition<I>, failure: &Failure) -> u64 {
+        let shard = partition.shard.clone();
+        let (group, source) = (&partition.group, source_name(partition));
+        let (Failure::Temporary(reason) | Failure::Refused(reason)) = failure;
+        let now = shard.io.now();
+        partition.metrics().dead_letter_retries.inc();
+        if let Some(suppressed) = self.retry_warnings.allow(now) {
+            tracing::warn!(
+                ?group,
+                partition = source,
+                ?reason,
+                suppressed,
+                "cannot write dead letters; retrying"
+            );
+        }
+        if let Failure::Temporary(_) = failure {
+            return RETRY_MS;
+        }
+        if now >= self.next_report.get() {
+            self.next_report.set(now.after_ms(REPORT_INTERVAL_MS));
+            let report = ReportFailure {
+                broker: shard.broker,
+                kind: FailureKind::DeadLetters,
+                text: format!("group {group} waits in partition {source}: {reason}"),
+            };
+            let io = &partition.shard.io;
+            io.spawn(async move { drop(shard.peers.call_controller(report).await) });
+        }
+        REFUSED_RETRY_MS
+    }
+}
+
+fn source_name<I: Io>(partition: &SharePartition<I>) -> String {
+    let name = partition.log().map(|log| log.identity().to_string());
+    name.unwrap_or_default()
 }
 
 /// Shortens `letters` to those that fit in one batch.
@@ -174,24 +193,23 @@ async fn write<I: Io>(
     partition: &SharePartition<I>,
     letters: &mut Vec<DeadLetters>,
     large_lock: &Rc<Gate>,
-) -> Result<Omissions, Failure> {
+) -> Result<Outcome, Failure> {
     let shard = &partition.shard;
     let resolve = || {
-        let config = partition
-            .config()
-            .dead_letters
-            .clone()
-            .ok_or("the group has no dead-letter topic any more".to_owned())?;
-        find_target(shard, &config, partition.key.partition)
+        let config = partition.config().dead_letters.clone()?;
+        Some(find_target(shard, &config, partition.key.partition))
     };
-    if resolve().is_err() {
+    if !matches!(resolve(), Some(Ok(_))) {
         // The topic may be newer than this shard's metadata.
         internal_client::refresh_metadata(shard).await?;
         if let Some(config) = &partition.config().dead_letters {
             create_topic(shard, config).await?;
         }
     }
-    let mut target = resolve().map_err(Failure::Permanent)?;
+    let Some(target) = resolve() else {
+        return Ok(Outcome::Unwanted);
+    };
+    let mut target = target.map_err(Failure::Refused)?;
     let log = partition.log()?;
     loop {
         let source = Source {
@@ -205,6 +223,9 @@ async fn write<I: Io>(
             true => batch.add_copies(&shard.partitions, letters).await?,
             false => batch.add_references(letters),
         };
+        if let Some(refusal) = batch.refusal {
+            return Err(Failure::Refused(refusal.to_owned()));
+        }
         letters.retain_mut(|it| {
             it.offsets.end = it.offsets.end.min(end);
             !it.offsets.is_empty()
@@ -221,8 +242,7 @@ async fn write<I: Io>(
                 result => result?,
             }
         }
-        return Ok(Omissions {
-            keyless: batch.keyless,
+        return Ok(Outcome::Written {
             oversized: batch.oversized,
         });
     }
@@ -296,7 +316,7 @@ async fn create_topic<I: Io>(shard: &Shard<I>, config: &DeadLetterConfig) -> Res
     };
     match shard.peers.call_controller_batch(call).await.pop() {
         Some(Err(error @ ControlError::InvalidTopic(_))) => {
-            Err(Failure::Permanent(error.to_string()))
+            Err(Failure::Refused(error.to_string()))
         }
         Some(Err(ControlError::TopicExists) | Ok(_)) | None => {
             Ok(internal_client::refresh_metadata(shard).await?)
@@ -322,7 +342,7 @@ impl From<ErrorCode> for Failure {
             | InvalidTimestamp
             | InvalidTopicException
             | MessageTooLarge
-            | RecordListTooLarge => Failure::Permanent(format!("the topic refused them: {error}")),
+            | RecordListTooLarge => Failure::Refused(format!("the topic refused them: {error}")),
             _ => Failure::Temporary(error.to_string()),
         }
     }

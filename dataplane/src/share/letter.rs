@@ -1,4 +1,4 @@
-//! Builds a batch of dead letters in Kafka's format. A letter has no key and no value if its record is gone or too large to copy.
+//! Builds a batch of dead letters in Kafka's format. A letter has no key and no value if its record is gone or too large for any batch.
 
 use crate::io::Io;
 use crate::log::gate::{Gate, Pass};
@@ -21,6 +21,9 @@ const READ_BYTES: usize = 256 << 10;
 const SMALL_BYTES_MAX: usize = 1_000_000;
 /// An upper bound of a letter's size without its key, its value and the names in its headers.
 const LETTER_BYTES: usize = 300;
+
+const NO_KEY: &str = "the dead-letter topic is compacted, and the letter has no key";
+const TOO_LARGE: &str = "the letter exceeds the dead-letter topic's max.message.bytes";
 
 pub(super) struct Source<'a> {
     pub(super) group: &'a str,
@@ -47,9 +50,9 @@ pub(super) struct LetterBatch<'a> {
     /// Lets a shard hold only one record of over [`SMALL_BYTES_MAX`] at a time.
     large_lock: Rc<Gate>,
     large_guard: Option<Pass>,
-    /// Letters that were left out for lack of a key.
-    pub(super) keyless: u64,
-    /// Letters whose records were too large to copy.
+    /// Why the topic cannot take the first letter.
+    pub(super) refusal: Option<&'static str>,
+    /// Letters whose records are too large for any batch.
     pub(super) oversized: u64,
     /// The offset after the last letter.
     end: i64,
@@ -71,7 +74,7 @@ impl<'a> LetterBatch<'a> {
             builder: BatchBuilder::new(now_ms),
             large_lock,
             large_guard: None,
-            keyless: 0,
+            refusal: None,
             oversized: 0,
             end: 0,
         }
@@ -144,7 +147,7 @@ impl<'a> LetterBatch<'a> {
                 break;
             }
         }
-        match self.end <= offset {
+        match self.end <= offset && self.refusal.is_none() {
             true => Err(ErrorCode::OffsetNotAvailable),
             false => Ok(self.end),
         }
@@ -181,13 +184,15 @@ impl<'a> LetterBatch<'a> {
             if record_bytes > SMALL_BYTES_MAX && !self.builder.records().is_empty() {
                 return Ok(false);
             }
-            if record_bytes > BATCH_BYTES_MAX || found.payload_bytes > self.limits.bytes_max as u64
-            {
+            if record_bytes + self.overhead() > BATCH_BYTES_MAX {
                 if !self.add_below(pending, found.offset.0 + 1) {
                     return Ok(false);
                 }
                 self.oversized += 1;
                 continue;
+            }
+            if found.payload_bytes > self.limits.bytes_max as u64 {
+                return Ok(self.refuse(TOO_LARGE));
             }
             if record_bytes > SMALL_BYTES_MAX && self.large_guard.is_none() {
                 self.large_guard = Some(self.large_lock.enter().await);
@@ -222,6 +227,14 @@ impl<'a> LetterBatch<'a> {
         BATCH_HEADER_BYTES + LETTER_BYTES + self.source.group.len() + self.source.topic.len()
     }
 
+    /// Ends the batch before a letter that the topic cannot take. Returns false, as for a full batch.
+    fn refuse(&mut self, reason: &'static str) -> bool {
+        if self.builder.records().is_empty() {
+            self.refusal = Some(reason);
+        }
+        false
+    }
+
     /// False if the batch is full.
     fn add(
         &mut self,
@@ -230,8 +243,7 @@ impl<'a> LetterBatch<'a> {
         value: Option<&[u8]>,
     ) -> bool {
         if self.limits.needs_keys && key.is_none() {
-            (self.keyless, self.end) = (self.keyless + 1, offset + 1);
-            return true;
+            return self.refuse(NO_KEY);
         }
         let (used, payload) = (
             self.builder.records().len(),
@@ -270,8 +282,7 @@ impl<'a> LetterBatch<'a> {
         {
             assert_eq!(used, 0, "only a first letter may exceed the limit");
             self.builder = BatchBuilder::new(self.now_ms);
-            self.oversized += 1;
-            return self.add((offset, letters), None, None);
+            return self.refuse(TOO_LARGE);
         }
         self.end = offset + 1;
         true

@@ -106,9 +106,10 @@ def partitioning(group: ShareGroup) -> None:
 
 
 def reject_in_vain(group: ShareGroup, topic: str) -> None:
-    """The records are finished although no dead letter can be written."""
+    """No dead letter can be written. Kafka finishes the records anyway, and Millrace once the group gives up its dead-letter topic."""
     p = holder(group, topic, errors_deadletterqueue_copy_record_enable="true")
     p.acknowledge("a0 0-3 reject")
+    group.configure(errors_deadletterqueue_topic_name="")
     group.await_no_lag()
     p.fetch()
     found = group.broker.do("Metadata", topics=[{"name": topic}], allow_auto_topic_creation=False)["topics"][0]

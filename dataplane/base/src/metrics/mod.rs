@@ -261,7 +261,7 @@ impl Metrics {
                 &registry,
             )?,
             unauthenticated_closes,
-            oversized_dead_letters: counters("millrace_share_oversized_dead_letters_total", "Dead letters written without their key and value, which did not fit the topic.", &[])?.with_label_values::<&str>(&[]),
+            oversized_dead_letters: counters("millrace_share_oversized_dead_letters_total", "Dead letters written without their key and value, which exceed the largest batch.", &[])?.with_label_values::<&str>(&[]),
             unsupported_requests: counters(
                 "millrace_unsupported_requests_total",
                 "Connections closed because the client sent an API or a version that is not served.",

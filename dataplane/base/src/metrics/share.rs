@@ -15,6 +15,7 @@ pub struct ShareMetrics {
     pub dead_letters: IntCounter,
     pub dropped_dead_letters: IntCounter,
     pub dead_letter_retries: IntCounter,
+    pub dead_letter_waits: IntGauge,
     pub store_failures: IntCounter,
     pub refusals: IntCounter,
     pub sessions: IntGauge,
@@ -53,11 +54,15 @@ impl ShareMetrics {
             dead_letters: counter("millrace_share_dead_letters_total", "Dead letters written.")?,
             dropped_dead_letters: counter(
                 "millrace_share_dropped_dead_letters_total",
-                "Dead letters dropped because their topic is missing or does not accept them.",
+                "Dead letters dropped because their group no longer has a dead-letter topic.",
             )?,
             dead_letter_retries: counter(
                 "millrace_share_dead_letter_retries_total",
                 "Writes of dead letters that failed and will be repeated.",
+            )?,
+            dead_letter_waits: gauge(
+                "millrace_share_dead_letter_waits",
+                "Pairs of a share group and a partition that wait because a dead letter cannot be written.",
             )?,
             store_failures: counter(
                 "millrace_share_store_failures_total",
