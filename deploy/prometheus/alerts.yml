@@ -246,7 +246,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The controllers have little or no room for more state of {{ $labels.kind }} {{ $labels.owner }}."
+          summary: "The controllers have little or no room for more state of {{ $labels.kind }} {{ $labels.owner }}. See `millrace clients --owners`."
           runbook: docs/troubleshooting.md#millracestateowneratlimit
   - name: millrace-security
     rules:
@@ -307,6 +307,13 @@ groups:
         annotations:
           summary: "Requests of {{ $labels.instance }} to the object store keep failing: {{ $labels.cause }}."
           runbook: docs/troubleshooting.md#millracetieredstorefailing
+      - alert: MillraceDeadLettersWaiting
+        expr: sum by (cluster, instance) (millrace_share_dead_letter_waits) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A share group waits, because {{ $labels.instance }} cannot write its dead letters."
+          runbook: docs/troubleshooting.md#millracedeadletterswaiting
       - alert: MillraceDeadLettersDropped
         expr: sum by (cluster, instance) (increase(millrace_share_dropped_dead_letters_total[10m])) > 0
         labels: {severity: warning}

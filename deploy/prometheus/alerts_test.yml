@@ -362,14 +362,14 @@ tests:
   - name: MillraceStateOwnerAtLimit
     interval: 1m
     input_series:
-      - {series: 'millrace_controller_state_owner_at_limit{kind="principal",owner="User:a",cluster="bad",instance="1"}', values: 1x30}
-      - {series: 'millrace_controller_state_owner_at_limit{kind="principal",owner="User:b",cluster="bad",instance="1"}', values: 0x30}
+      - {series: 'millrace_controller_state_owner_at_limit{kind="principal",owner="#1",cluster="bad",instance="1"}', values: 1x30}
+      - {series: 'millrace_controller_state_owner_at_limit{kind="principal",owner="#2",cluster="bad",instance="1"}', values: 0x30}
     alert_rule_test:
       - {eval_time: 4m, alertname: MillraceStateOwnerAtLimit, exp_alerts: []}
     promql_expr_test:
       - expr: count by (alertname, cluster, owner) (ALERTS{alertstate="firing"})
         eval_time: 20m
-        exp_samples: [{labels: '{alertname="MillraceStateOwnerAtLimit",cluster="bad",owner="User:a"}', value: 1}]
+        exp_samples: [{labels: '{alertname="MillraceStateOwnerAtLimit",cluster="bad",owner="#1"}', value: 1}]
   - name: MillraceCertificateExpiring
     interval: 1m
     input_series:
@@ -460,6 +460,17 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceTieredStoreFailing",cluster="bad"}', value: 1}]
+  - name: MillraceDeadLettersWaiting
+    interval: 1m
+    input_series:
+      - {series: 'millrace_share_dead_letter_waits{cluster="bad",instance="1"}', values: 1x30}
+      - {series: 'millrace_share_dead_letter_waits{cluster="good",instance="2"}', values: 1x2 0x28}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: MillraceDeadLettersWaiting, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{alertname="MillraceDeadLettersWaiting",cluster="bad"}', value: 1}]
   - name: MillraceDeadLettersDropped
     interval: 1m
     input_series:

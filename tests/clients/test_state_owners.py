@@ -14,7 +14,7 @@ from secure import SecureCluster, password_of
 POLICY_VIOLATION = 44
 RETRIABLE = (3, 14, 15, 16, 51)
 PARTITIONS = 50
-HOG = 'kind="principal",owner="User:hog"'
+HOG = 'kind="principal",owner="#1"'
 
 
 class SmallControllers(SecureCluster):
@@ -94,7 +94,8 @@ def test_the_largest_principal_is_refused_and_named_while_others_continue(secure
     run_transaction(secured, "billing", topic)
     run_transaction(secured, "newcomer", topic)
     assert "state: principal User:hog has little or no room" in secured.execute("controller", "status").stdout
-    assert 'owner_at_limit{kind="principal",owner="User:billing"} 0\n' in page()
+    assert 'owner_at_limit{kind="principal",owner="#2"} 0\n' in page()
+    assert not [user for user in ("hog", "billing", "newcomer") if f"User:{user}" in page() + secured.http("broker", 1, "/metrics")]
     largest = owners(secured)[0]
     assert (largest["owner"], largest["reached_limit"]) == ("User:hog", "memory for offsets")
 

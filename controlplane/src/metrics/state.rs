@@ -2,6 +2,7 @@
 
 use crate::admission::{Budget, largest_owners};
 use crate::offsets::OffsetsState;
+use crate::offsets::ownership::Owner;
 use prometheus::{IntGaugeVec, Opts, Registry, TextEncoder};
 
 const OWNERS_MAX: usize = 5;
@@ -37,15 +38,21 @@ pub(crate) fn render(
     }
     let bytes = by_owner(
         "millrace_controller_state_owner_bytes",
-        "Memory of the state of each of the five largest owners, by kind: principal, group or transactional id.",
+        "Memory of the state of each of the five largest owners, by kind: principal, group or transactional id. A principal is shown by its rank, such as #1.",
     )?;
     let at_limit = by_owner(
         "millrace_controller_state_owner_at_limit",
         "1 if the state of one of the five largest owners has little or no room to grow.",
     )?;
     // Of two names that are cut to the same label, the larger owner counts.
-    for large in largest_owners(state, &budget, OWNERS_MAX).iter().rev() {
-        let labels = [large.owner.kind(), large.owner.short_name()];
+    let owners = largest_owners(state, &budget, OWNERS_MAX);
+    for (position, large) in owners.iter().enumerate().rev() {
+        // The page needs no login, so it must not tell who has one.
+        let name = match large.owner {
+            Owner::Principal(_) => format!("#{}", position + 1),
+            Owner::Itself(_) => large.owner.short_name().to_owned(),
+        };
+        let labels = [large.owner.kind(), &name];
         (bytes.with_label_values(&labels)).set(large.usage.bytes() as i64);
         (at_limit.with_label_values(&labels)).set(large.reached.is_some().into());
     }
