@@ -61,6 +61,7 @@ impl DataDirectory {
                 .with_context(|| format!("cannot write in data directory {shown}"))?,
         };
         make_private(&path.join("meta"));
+        process_support::private::restrict(&path.join("offsets"));
         Ok(DataDirectory {
             path: path.to_owned(),
             disk,

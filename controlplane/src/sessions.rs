@@ -40,6 +40,8 @@ struct BrokerSession {
     epoch: BrokerEpoch,
     incarnation: Incarnation,
     last: Duration,
+    /// What its last heartbeat reported.
+    metadata_index: u64,
     /// Nobody listens where it did, which is known sooner than that it is silent.
     is_deaf: bool,
 }
@@ -96,6 +98,9 @@ impl Sessions {
             return Err(ControlError::StaleBrokerEpoch);
         }
         self.renew(beat.id, beat.epoch, record.incarnation, now);
+        if let Some(session) = self.sessions.get_mut(&beat.id) {
+            session.metadata_index = beat.metadata_index;
+        }
         let broker = RegisteredBroker {
             id: beat.id,
             epoch: beat.epoch,
@@ -146,6 +151,7 @@ impl Sessions {
             epoch,
             incarnation,
             last: now,
+            metadata_index: 0,
             is_deaf: false,
         };
         self.sessions.insert(id, session);
@@ -165,6 +171,19 @@ impl Sessions {
         let session = self.sessions.get(&broker.id);
         let session = session.filter(|session| session.epoch == broker.epoch);
         session.map(|session| session.last)
+    }
+
+    /// The metadata that a process is known to act on. 0 if it has not said so in this term.
+    pub(crate) fn metadata_index(&self, broker: RegisteredBroker) -> u64 {
+        let session = self.sessions.get(&broker.id);
+        let session = session.filter(|session| session.epoch == broker.epoch);
+        session.map_or(0, |session| session.metadata_index)
+    }
+
+    /// Whether the broker has sent a heartbeat within half a session. A session that a new leader has granted does not count.
+    pub(crate) fn is_beating(&self, id: BrokerId, now: Duration) -> bool {
+        let session = self.sessions.get(&id);
+        session.is_some_and(|it| it.metadata_index > 0 && now < it.last + self.limit / 2)
     }
 
     pub fn end(&mut self, id: BrokerId) {

@@ -38,7 +38,6 @@ x-broker: &broker
   <<: *common
   restart: unless-stopped
   mem_limit: 1024m
-  shm_size: 256m
   stop_grace_period: 2m
   environment:
     <<: *environment

@@ -75,5 +75,6 @@ def test_a_paused_broker_serves_its_replicated_partitions_without_controllers(pa
             errors = {client.produce(topic, b"v", partition=it, acks=acks)["error_code"] for it in range(4) for acks in (1, -1)}
             assert errors == {0}
             assert client.produce(f"{topic}-alone", b"v")["error_code"] == NOT_LEADER_OR_FOLLOWER
+            assert pair.http("broker", 1, "/readyz") and pair.http("broker", 1, IN_SYNC) is None
         finally:
             pair.start("controller")

@@ -35,8 +35,15 @@ def test_the_batch_that_reaches_flush_messages_waits_for_the_flush(own_disk, top
             assert other.create_topic(name) == NONE
         assert other.set_config(topic, "write.caching", caching) == NONE
         assert other.set_config(topic, "flush.messages", str(messages)) == NONE
+        # Unflushed records keep that topic's marker, without which its batches would wait for a flush too.
+        assert other.set_config(unflushed, "write.caching", "true") == other.set_config(unflushed, "flush.ms", "600000") == NONE
         for name in (topic, unflushed):
             wait_until(lambda name=name: other.produce(name, batch([b"first"]))[0] == NONE, "a write")
+
+        def has_unflushed_records():
+            return other.produce(unflushed, batch([b"y"]))[0] == NONE and cluster.metric("millrace_acked_unflushed_bytes")
+
+        wait_until(has_unflushed_records, "a record that is not flushed")
         assert as_root("fsfreeze", "--freeze", disk)
         try:
             flushing.send(wire.frame(wire.produce_request(topic, batch([b"x"] * messages), acks=acks)))

@@ -1,5 +1,6 @@
-"""Records that were acknowledged from shared memory survive a kill, whatever an operator or systemd removed before."""
+"""Records are acknowledged from shared memory only if it outlives the broker. They survive a kill, or their loss is reported."""
 
+import json
 import os
 import signal
 import subprocess
@@ -8,7 +9,8 @@ from pathlib import Path
 import pytest
 
 import wire
-from cluster import running_cluster, wait_until
+from cluster import forget_memory, running_cluster, wait_until
+from secure import SecureCluster
 
 TOPIC = "cached"
 
@@ -25,9 +27,16 @@ def cluster(monkeypatch):
         yield cluster
 
 
+def has_marker(cluster):
+    return any((cluster.data / "broker-1").glob("unflushed/*"))
+
+
 def produce_and_kill(cluster):
     pid = cluster.pid()
     with wire.Connection(cluster) as connection:
+        # Until the topic's marker is stored, a record waits for its flush.
+        wait_until(lambda: connection.produce(TOPIC, wire.batch([b"filler"])) and has_marker(cluster), "the marker")
+        connection.produce(TOPIC, wire.batch([b"filler"]))
         error, _ = connection.produce(TOPIC, wire.batch([b"last"]))
         os.kill(pid, signal.SIGKILL)
     assert error == wire.NONE
@@ -38,7 +47,7 @@ def restart_and_read(cluster):
     cluster.start("broker")
     cluster.wait_ready()
     command = ["kcat", "-q", "-b", cluster.bootstrap, "-t", TOPIC, "-C", "-e", "-o", "beginning"]
-    return subprocess.run(command, capture_output=True, check=True, timeout=60).stdout.split()
+    return [it for it in subprocess.run(command, capture_output=True, check=True, timeout=60).stdout.split() if it != b"filler"]
 
 
 def metric(cluster, name):
@@ -86,3 +95,42 @@ def test_a_tail_directory_on_a_disk_is_not_used(monkeypatch):
         assert not (cluster.data / "broker-1" / "tails").exists()
         checked = subprocess.run([cluster.binary("millrace-broker"), "check"], capture_output=True, text=True, check=True)
     assert f"!!  shared memory  {directory}: not a tmpfs" in checked.stdout
+
+
+def losses(cluster):
+    done = cluster.execute("controller", "losses", "--json")
+    assert done.returncode == 0, done
+    return [(it["topic"], it["cause"]) for it in json.loads(done.stdout)]
+
+
+def test_lost_memory_is_reported_only_for_topics_that_may_have_lost_records(cluster):
+    with wire.Connection(cluster) as connection:
+        assert connection.create_topic("idle") == wire.NONE
+        wait_until(lambda: connection.produce("idle", wire.batch([b"value"]))[0] == wire.NONE, "a record in the other topic")
+    produce_and_kill(cluster)
+    assert restart_and_read(cluster) == [b"first", b"last"]
+    assert losses(cluster) == []
+
+    with wire.Connection(cluster) as connection:
+        assert connection.produce("idle", wire.batch([b"value"]))[0] == wire.NONE
+    wait_until(lambda: has_marker(cluster), "the marker of the other topic")
+    wait_until(lambda: not has_marker(cluster), "its record to be flushed")
+    produce_and_kill(cluster)
+    forget_memory(cluster.data)
+    restart_and_read(cluster)
+    assert losses(cluster) == [(TOPIC, "unflushed-records")]
+    status = cluster.execute("controller", "status")
+    assert status.returncode != 0 and "data loss" in status.stdout + status.stderr
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_memory_is_used_only_with_evidence_that_it_outlives_the_broker(tmp_path):
+    own = f"mount -t tmpfs -o size=200m shm {tmp_path}"
+    sandbox = f"{own}; mount --make-shared {tmp_path}; unshare -m --propagation slave"
+    with SecureCluster({}, tail_dir=tmp_path) as cluster:
+        cluster.kill("broker", how=signal.SIGTERM)
+        cluster.spawn("broker", 1, prefix=["unshare", "-m", "sh", "-c", f'{own}; exec "$@"', "sh"])
+        cluster.wait_ready()
+        assert "not using shared memory" in cluster.log() and not (cluster.data / "broker-1" / "tails").exists()
+        check = ["unshare", "-m", "sh", "-c", f'{sandbox} "$@"', "sh", cluster.binary("millrace-broker"), "check", "--tail-dir", tmp_path]
+        assert f"{tmp_path} has room" in subprocess.run(check, capture_output=True, text=True, check=True).stdout

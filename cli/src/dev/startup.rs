@@ -17,6 +17,7 @@ use serde_json::json;
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
 use std::net::TcpListener;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
@@ -72,7 +73,13 @@ fn unless_empty<T: FromStr<Err = String>>(text: &str) -> Result<Setting<T>, Stri
 pub(super) fn run(data: &Path, options: &Options, format: Format) -> Result<()> {
     let stop = StopRequest::watch(options.temporary && !options.detach)?;
     if !options.temporary {
-        fs::create_dir_all(data).with_context(|| format!("cannot create {}", data.display()))?;
+        let created = fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(data);
+        created.with_context(|| format!("cannot create {}", data.display()))?;
+        // The logs name topics and users. The servers restrict their own files.
+        process_support::private::restrict(&data.join("logs"));
         return run_cluster(Cluster::load_or_default(data)?, options, &stop, format);
     }
     let mut attempts = 0;

@@ -5,5 +5,6 @@ pub mod log_levels;
 pub mod logging;
 pub mod parse;
 pub mod printable;
+pub mod private;
 pub mod process;
 pub mod scrapers;

@@ -164,6 +164,15 @@ pub struct ReplicaReports {
     pub reports: Vec<ReplicaReport>,
 }
 
+/// The topics of which a broker's previous process has lost the unflushed records (feature level 12).
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct UnflushedReport {
+    pub broker: RegisteredBroker,
+    pub topics: Vec<TopicId>,
+    /// The previous process still ran at this index.
+    pub metadata_index: u64,
+}
+
 /// What controllers know about the replicas of a partition beyond its metadata.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct PartitionHealth {

@@ -9,8 +9,10 @@ use control_api::calls::{
     AlterPartitions, BeginEpochs, ChangeStorage, DescribeRecovery, DescribeReplicaHealth,
     DescribeStorage, DiskCheck, ElectLeaders, FindEligibleReplicas, Handler, ListReassignments,
     Outcome, PartitionsFailed, ReassignPartitions, ReportDiskGeneration, ReportReplicas,
+    ReportUnflushed,
 };
 use control_api::ids::BrokerId;
+use control_api::image::BrokerRecord;
 use control_api::message::{BROKER_HEARTBEAT, ControlError};
 use control_api::partitions::{InSyncChange, InSyncRefusal};
 use control_api::replica_health::{REPORTS_MAX, ReplicaEvent};
@@ -123,6 +125,27 @@ impl<B: Backend> Handler<PartitionsFailed> for Handlers<B> {
             "broker reported failed partition logs; leadership moves to other replicas where possible"
         );
         Ok(())
+    }
+}
+
+impl<B: Backend> Handler<ReportUnflushed> for Handlers<B> {
+    async fn handle(&self, ReportUnflushed(report): ReportUnflushed) -> Outcome<ReportUnflushed> {
+        self.0.require_leader(RaftGroup::Meta)?;
+        let survivors = self.0.meta(|state| {
+            let sessions = self.0.state().sessions();
+            // Brokers that failed together with this one may not be fenced yet.
+            let has_survived = |it: &&BrokerRecord| {
+                it.epoch.0 <= report.metadata_index && sessions.is_beating(it.id, self.0.now())
+            };
+            let survivors = state.image().live_brokers().filter(has_survived);
+            survivors.map(|it| it.id).collect()
+        });
+        let command = MetaCommand::RecordUnflushed {
+            broker: report.broker,
+            topics: report.topics,
+            survivors,
+        };
+        self.change_meta(command).await
     }
 }
 

@@ -6,7 +6,7 @@ use crate::proposal;
 use control_api::calls::{
     AlterConfigs, CreatePartitions, CreateTopics, DeleteTopics, Handler, Outcome, TopicResults,
 };
-use control_api::message::{ControlError, NewPartitions};
+use control_api::message::{ControlError, NewPartitions, NewTopic};
 use control_api::offsets_topic::is_offsets_topic;
 use tracing::{info, warn};
 
@@ -14,12 +14,22 @@ impl<B: Backend> Handler<CreateTopics> for Handlers<B> {
     async fn handle(&self, call: CreateTopics) -> Outcome<CreateTopics> {
         self.0.require_leader(RaftGroup::Meta)?;
         let (topics, refused) = (self.0).meta(|state| proposal::topics(state.image(), call.topics));
+        let (topics, in_use) = self.0.meta(|state| {
+            let check = |new: NewTopic| self.check_name_reuse(state, &new.name).map(|()| new);
+            proposal::sort(topics.into_iter().map(check))
+        });
+        if in_use
+            .iter()
+            .any(|(_, it)| *it == ControlError::Unavailable)
+        {
+            return Err(ControlError::Unavailable);
+        }
         let mut results = Vec::new();
         if !topics.is_empty() {
             let command = MetaCommand::CreateTopics(topics);
             results = change_topics(self, command, call.validate_only, "topic created").await?;
         }
-        Ok(proposal::weave(results, refused))
+        Ok(proposal::weave(proposal::weave(results, in_use), refused))
     }
 }
 

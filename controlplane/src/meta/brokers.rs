@@ -1,6 +1,6 @@
 //! Registration, fencing and shutdown of brokers, and the producer ids they hand out.
 
-use super::{Change, balancing, coordinators, election, replicas, security};
+use super::{Change, balancing, coordinators, election, replicas, security, stale_names};
 use crate::command::RegisteredBroker;
 use control_api::cordon::CORDONED_LOG_DIRS;
 use control_api::ids::{BrokerEpoch, BrokerId};
@@ -39,6 +39,7 @@ pub(super) fn register(
     }
     if is_other_process {
         balancing::note_registration(change, new.id);
+        stale_names::forget_fencing(change, new.id);
         // The new process may have other listeners, and publishes them before it is unfenced.
         security::replace_endpoints(change, new.id, &[]);
         for key in change.unpublished.forget_failures(new.id) {
@@ -69,6 +70,7 @@ pub(super) fn fence(change: &mut Change, broker: RegisteredBroker) -> Result<(),
     if record.fenced {
         return Ok(());
     }
+    stale_names::note_fencing(change, &record, &stale_names::peers(change));
     record.fenced = true;
     change.push(MetadataEvent::BrokerChanged(record));
     election::settle_without(change, broker.id);
@@ -78,11 +80,13 @@ pub(super) fn fence(change: &mut Change, broker: RegisteredBroker) -> Result<(),
 
 /// As [`fence`], but each partition changes once. A registration that is not current is skipped.
 pub(super) fn fence_together(change: &mut Change, brokers: &[RegisteredBroker]) {
+    let peers = stale_names::peers(change);
     let mut fenced = Vec::new();
     for broker in brokers {
         if let Ok(mut record) = current(change, *broker)
             && !record.fenced
         {
+            stale_names::note_fencing(change, &record, &peers);
             record.fenced = true;
             change.push(MetadataEvent::BrokerChanged(record));
             fenced.push(broker.id);
@@ -99,6 +103,7 @@ pub(super) fn unfence(change: &mut Change, broker: RegisteredBroker) -> Result<(
     if !record.fenced || record.shutting_down {
         return Ok(());
     }
+    stale_names::forget_fencing(change, broker.id);
     record.fenced = false;
     change.push(MetadataEvent::BrokerChanged(record));
     election::settle_leaderless(change);
@@ -139,6 +144,7 @@ pub(super) fn unregister(
         uncordon(change, broker.id);
     }
     balancing::note_removal(change, broker.id);
+    stale_names::forget_fencing(change, broker.id);
     change.unpublished.forget_disks(change.image);
     change.integrity.forget_process(broker.id);
     change.integrity.strays.remove(&broker.id);

@@ -14,7 +14,7 @@
 use super::integrity::FinalLog;
 use super::unpublished::Partition;
 use super::{Change, brokers, election, replicas, storage_health};
-use control_api::ids::{BrokerId, DiskId, RegisteredBroker};
+use control_api::ids::{BrokerId, DiskId, RegisteredBroker, TopicId};
 use control_api::level::Level;
 use control_api::message::{ControlError, Response};
 use control_api::replica_health::{
@@ -53,6 +53,34 @@ pub(super) fn disk_generation(
         });
     }
     Ok(Response::DiskChecked { is_older })
+}
+
+/// Records a loss for each partition of the topics, unless another holder has kept running. That one took over as after any failure
+/// of a leader, with every record but those that `acks=1` gives up.
+pub(super) fn unflushed(
+    change: &mut Change,
+    broker: RegisteredBroker,
+    topics: &[TopicId],
+    survivors: &[BrokerId],
+) -> Result<(), ControlError> {
+    // A late copy of the request must not repeat a loss that an operator has acknowledged.
+    if !brokers::current(change, broker)?.fenced {
+        return Ok(());
+    }
+    let broker = broker.id;
+    let image = change.image.clone();
+    for topic in topics.iter().filter_map(|id| image.topics.get(id)) {
+        for (number, record) in (0..).zip(&topic.partitions) {
+            let place = (topic.id, number);
+            let partition = change.partition(place);
+            let has_survivor =
+                partition.is_some_and(|it| it.complete().any(|id| survivors.contains(&id)));
+            if record.replicas.contains(&broker) && !has_survivor {
+                storage_health::record_loss(change, place, broker, LossCause::UnflushedRecords);
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Whether this disk was known to hold a complete replica.

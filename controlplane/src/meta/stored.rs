@@ -5,6 +5,7 @@
 use super::MetaState;
 use super::integrity::{Integrity, PartitionIntegrity};
 use super::reassignment::Moves;
+use super::stale_names::StaleNames;
 use super::unpublished::{Reserve, Unpublished};
 use control_api::codec::CodecError;
 use control_api::ids::{BrokerId, DiskId, TopicId};
@@ -33,6 +34,8 @@ const FINAL_LOGS: SectionId = SectionId::new(112, 1);
 const FAILED_DISKS: SectionId = SectionId::new(113, 1);
 const AVOIDED_BROKERS: SectionId = SectionId::new(114, 1);
 const LOST_RACKS: SectionId = SectionId::new(115, 1);
+const DELETED_NAMES: SectionId = SectionId::new(122, 1);
+const FENCED_PEERS: SectionId = SectionId::new(123, 1);
 
 control_api::sectioned! {
     MetaState: 225 was [1 below 3: StateV1, 2 below 4: StateV2, 3 below 6: StateV3, 4 below 8: StateV4, 5 below 9: StateV5]
@@ -57,6 +60,8 @@ impl Sectioned for MetaState {
         sections.put(FAILED_DISKS, &self.integrity.failed_disks);
         sections.put(AVOIDED_BROKERS, &self.unpublished.avoided);
         sections.put(LOST_RACKS, &self.unpublished.lost_racks);
+        sections.put(DELETED_NAMES, &self.unpublished.stale_names.deletions);
+        sections.put(FENCED_PEERS, &self.unpublished.stale_names.peers);
     }
 
     fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
@@ -70,6 +75,10 @@ impl Sectioned for MetaState {
             deleted: sections.take(DELETED_TOPICS)?,
             avoided: sections.take(AVOIDED_BROKERS)?,
             lost_racks: sections.take(LOST_RACKS)?,
+            stale_names: StaleNames {
+                deletions: sections.take(DELETED_NAMES)?,
+                peers: sections.take(FENCED_PEERS)?,
+            },
         };
         state.integrity = Integrity {
             generations: sections.take(DISK_GENERATIONS)?,

@@ -136,6 +136,7 @@ impl<I: Io> Assembly<I> {
         let (control, from_shards) = inbox();
         let (lease, endpoints) = (Lease::default(), shape.security.endpoints());
         let needs_endpoints = shape.security.inter_broker.name != DEFAULT_LISTENER;
+        let refuses_acls = shape.security.refuses_acls();
         let opening = Arc::new(AtomicUsize::new(0));
         let common = Common {
             loads: (0..shape.shards).map(|_| AtomicUsize::new(0)).collect(),
@@ -170,6 +171,8 @@ impl<I: Io> Assembly<I> {
                 registration,
                 endpoints,
                 needs_endpoints,
+                refuses_acls,
+                unflushed_topics: Vec::new(),
                 stored,
                 shards: peers,
                 inbox: from_shards,

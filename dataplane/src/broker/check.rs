@@ -1,5 +1,6 @@
 //! `millrace-broker check`: validates the settings as the start does, inspects the host, and says what to change.
 
+use super::tail_lifetime;
 use crate::broker::config::{BrokerConfig, Settings};
 use crate::broker::data_directory;
 use crate::broker::kept_tails::try_memory;
@@ -208,12 +209,16 @@ fn shared_memory(config: &BrokerConfig) -> Finding {
         return Finding::new(what, "not used: acknowledgements wait for the disk", None);
     };
     let (shown, mib) = (directory.display(), (config.sizing.tail_bytes >> 20) + 1);
+    if let Ok(false) = tail_lifetime::outlives_process(directory) {
+        let text = format!("{shown} is not used: {}", tail_lifetime::NOT_LASTING);
+        return Finding::new(what, text, None);
+    }
     match try_memory(directory, config.sizing.tail_bytes) {
         Ok(()) => Finding::new(what, format!("{shown} has room for {mib} MiB"), None),
         Err(error) => {
             let mib = config.sizing.tmpfs_mib_min();
             let advice = format!(
-                "the broker starts, but acks=1 and write.caching wait for the disk; set --tail-dir to a tmpfs with {mib} MiB free (for a container, --shm-size)"
+                "the broker starts, but acks=1 and write.caching wait for the disk; set --tail-dir to a tmpfs with {mib} MiB free"
             );
             Finding::new(what, format!("{shown}: {error}"), Some(&advice))
         }

@@ -4,6 +4,7 @@ use super::listeners::{self, ListenerSettings, address};
 use super::object_store::StoreSettings;
 use super::secure::SecuritySettings;
 use super::sizing::{Sizing, TAIL_MIB_PER_SHARD_MIN};
+use super::tail_lifetime::outlives_process;
 use crate::io::objects::client::StoreConfig;
 use crate::security::Security;
 use crate::settings::ShardSettings;
@@ -98,7 +99,7 @@ pub struct Settings {
     #[arg(long, global = true, env = "MILLRACE_TAIL_MIB", value_name = "SIZE")]
     #[arg(value_parser = parse::size(MIB, TAIL_MIB_PER_SHARD_MIN..=TAIL_MIB_MAX))]
     pub tail_mib: Option<usize>,
-    /// Directory on a tmpfs where the tail survives a crash of the process. With `none`, every acknowledgement waits for the disk
+    /// Directory on a tmpfs of the host, where the tail survives a crash of the process. Otherwise, or with `none`, every acknowledgement waits for the disk
     #[arg(long, global = true, env = "MILLRACE_TAIL_DIR", value_name = "DIR")]
     #[arg(value_parser = parse::path(), default_value = "/dev/shm")]
     pub tail_dir: PathBuf,
@@ -164,7 +165,11 @@ pub struct BrokerConfig {
 impl BrokerConfig {
     /// Call it once the files of the previous process are gone from the tail's directory.
     pub(super) fn fit_tail(&mut self) {
-        if let Some(Ok(volume)) = self.tail_dir.as_deref().map(ring::directory::volume_bytes) {
+        let usable = self
+            .tail_dir
+            .as_deref()
+            .filter(|it| outlives_process(it).unwrap_or(false));
+        if let Some(Ok(volume)) = usable.map(ring::directory::volume_bytes) {
             self.sizing.fit_tail_into(volume.usable);
         }
     }

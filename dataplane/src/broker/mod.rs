@@ -12,12 +12,14 @@ mod listeners;
 mod lock_guard;
 mod moved_fields;
 pub mod object_store;
+mod permissions;
 mod reserve;
 pub mod restore;
 mod restore_check;
 mod secure;
 mod sizing;
 pub mod smoke;
+mod tail_lifetime;
 mod tail_size;
 mod tail_watch;
 
@@ -42,9 +44,10 @@ use crate::partition::routes::ShardId;
 use crate::security::Listener;
 use crate::shard::mesh::Sender;
 use crate::shard::message::ControlMessage;
+use crate::shard::unflushed;
 use crate::shard::unverified::UNVERIFIED_FILE;
 use anyhow::Context;
-use control_api::ids::{BrokerId, DiskId, Incarnation};
+use control_api::ids::{BrokerId, DiskId, Incarnation, TopicId};
 use control_api::image::MetadataImage;
 use control_api::level::Levels;
 use control_api::message::{BrokerDisk, BrokerRegistration};
@@ -55,7 +58,7 @@ use ring::signals::Termination;
 use ring::{Backend, Ring, RingConfig};
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::{Arc, Once, mpsc};
 use std::thread::{self, JoinHandle};
@@ -76,6 +79,7 @@ pub fn run_with(mut config: BrokerConfig, uploads: &UploadOptions) -> anyhow::Re
     let termination = ring::signals::termination().context("cannot install the signal handlers")?;
     ring::allocations::limit_kept_memory();
     let open_files = ring::host::raise_open_files().context("cannot raise the open file limit")?;
+    process_support::private::restrict_new_files();
     let directory = DataDirectory::open(&config.data, config.id)?;
     let boot = boot_of_host().context("cannot read the host's boot id from /proc")?;
     let data = config.data.display().to_string();
@@ -125,6 +129,7 @@ pub fn run_with(mut config: BrokerConfig, uploads: &UploadOptions) -> anyhow::Re
         tracing::warn!(data = %config.data.display(), "{how}. See `millrace-broker check`");
     }
     let stored = load_image(&config.data)?.unwrap_or_default();
+    permissions::restrict_existing(&config, &journal_prefix(&config, disk.id));
     let metrics = Metrics::new().context("cannot register the metrics")?;
     metrics
         .resources
@@ -151,12 +156,15 @@ pub fn run_with(mut config: BrokerConfig, uploads: &UploadOptions) -> anyhow::Re
     let registration = registration(&config, &stored, disk)?;
     let Assembly {
         mut shards,
-        link,
+        mut link,
         control,
         opening,
     } = Assembly::new(shape, registration, stored, metrics.clone(), link_metrics);
     for shard in &mut shards {
         shard.synced_segments = synced_segments.clone();
+    }
+    if disk.lost_power {
+        link.unflushed_topics = unflushed_topics(&config.data).with_context(unusable)?;
     }
     end_on_signal(termination, control)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -208,6 +216,18 @@ pub fn run_with(mut config: BrokerConfig, uploads: &UploadOptions) -> anyhow::Re
     Ok(())
 }
 
+/// The topics that had acknowledged records in memory when the last process ended.
+fn unflushed_topics(data: &Path) -> io::Result<Vec<TopicId>> {
+    let entries = match std::fs::read_dir(data.join(unflushed::DIRECTORY)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    Ok(unflushed::topics_of(
+        &names.collect::<io::Result<Vec<_>>>()?,
+    ))
+}
+
 /// Names this broker's journals. In a directory of their own they also depend on the data directory's path, so that a broker which is
 /// started on a copy does not overwrite them.
 fn journal_prefix(config: &BrokerConfig, disk: DiskId) -> String {
@@ -226,7 +246,13 @@ fn journal_prefix(config: &BrokerConfig, disk: DiskId) -> String {
 fn keep_tails(config: &BrokerConfig, disk: DiskId, boot: &str) -> Option<KeptTails> {
     let (data, directory) = (&config.data, config.tail_dir.as_ref()?);
     let (buffers, extra) = (buffers_of_shard(config), extra_buffers_of_shard(config));
-    let begun = ring::memory::require_tmpfs(directory).and_then(|()| {
+    let lasts = ring::memory::require_tmpfs(directory)
+        .and_then(|()| tail_lifetime::outlives_process(directory));
+    if let Ok(false) = lasts {
+        tracing::info!(directory = %directory.display(), "not using shared memory: {}", tail_lifetime::NOT_LASTING);
+        return None;
+    }
+    let begun = lasts.and_then(|_| {
         KeptTails::begin(
             data,
             directory,
@@ -238,7 +264,7 @@ fn keep_tails(config: &BrokerConfig, disk: DiskId, boot: &str) -> Option<KeptTai
         )
     });
     let refused = |error: &io::Error| {
-        tracing::warn!(directory = %directory.display(), %error, needed_mib = config.sizing.tmpfs_mib_min(), "cannot use shared memory, so every acknowledgement waits for the disk; set --tail-dir to a tmpfs with enough free space (for a container, --shm-size)");
+        tracing::warn!(directory = %directory.display(), %error, needed_mib = config.sizing.tmpfs_mib_min(), "cannot use shared memory, so every acknowledgement waits for the disk; set --tail-dir to a tmpfs with enough free space");
     };
     begun.inspect_err(refused).ok()
 }

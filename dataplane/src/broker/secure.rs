@@ -170,6 +170,7 @@ impl SecuritySettings {
             inter_broker,
             replication_tls,
             authorizer,
+            ignores_acls: self.authorizer.ignores_acls(),
             quotas: Quotas::default(),
             allows_quorum_changes: self.allow_quorum_changes,
         };

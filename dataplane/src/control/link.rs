@@ -9,7 +9,7 @@ use super::machine::{Effect, Event, Failure, Machine, TURN_MS};
 use super::metrics::LinkMetrics;
 use crate::io::Io;
 use crate::limits::INBOX_FULL_PAUSE_MS;
-use crate::partition::lease::Lease;
+use crate::partition::lease::{Lease, needs_peers};
 use crate::partition::routes::ShardId;
 use crate::shard::mesh::{Receiver, Sender};
 use crate::shard::message::{ControlMessage, Message};
@@ -17,13 +17,14 @@ use crate::shard::question::Reply;
 use crate::task::event::Event as Signal;
 use crate::task::select;
 use control_api::calls::{
-    DescribeReplicaHealth, Heartbeat, PartitionsFailed, RegisterBroker, Registration, SetEndpoints,
+    DescribeReplicaHealth, Heartbeat, PartitionsFailed, RegisterBroker, Registration,
+    ReportUnflushed, SetEndpoints,
 };
 use control_api::ids::{Position, RegisteredBroker, TopicId};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{BrokerHeartbeat, BrokerRegistration, ControlError, Request, Response};
-use control_api::replica_health::FINAL_SEQUENCE;
+use control_api::replica_health::{FINAL_SEQUENCE, UnflushedReport};
 use control_api::security::Endpoint;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -43,6 +44,9 @@ const FAILED_LEADERS_CHECK_MS: u64 = 5_000;
 /// How often a call without a response checks whether this broker was replaced.
 const REPLACED_CHECK_MS: u64 = 500;
 
+const UNENFORCED_ACLS: &str = "the cluster has ACLs, and this broker has no authorizer to enforce them; set --authorizer-class-name \
+    to `standard`, with the --super-users of the other brokers, or to `none` to let every client do everything";
+
 /// What a broker's link is started with.
 pub struct LinkParts<I: Io> {
     pub registration: BrokerRegistration,
@@ -50,6 +54,10 @@ pub struct LinkParts<I: Io> {
     pub endpoints: Vec<Endpoint>,
     /// The broker cannot replicate until the metadata lists listeners, because its inter-broker listener is not `PLAINTEXT`.
     pub needs_endpoints: bool,
+    /// The broker stops if the cluster has ACLs, because it would not enforce them.
+    pub refuses_acls: bool,
+    /// The previous process has lost the records of these topics that it had not flushed.
+    pub unflushed_topics: Vec<TopicId>,
     /// The image that was on disk at the start.
     pub stored: MetadataImage,
     pub shards: Vec<Sender<Message<I>>>,
@@ -67,6 +75,12 @@ pub struct Link<D: Door> {
     registration: BrokerRegistration,
     endpoints: Vec<Endpoint>,
     needs_endpoints: bool,
+    refuses_acls: bool,
+    has_found_acls: Cell<bool>,
+    /// Empty once it is reported.
+    unflushed_topics: RefCell<Vec<TopicId>>,
+    /// The index of the previous process's metadata.
+    previous_index: u64,
     machine: RefCell<Machine>,
     checkpointer: Checkpointer,
     catch_up: RefCell<CatchUp>,
@@ -95,6 +109,7 @@ impl<D: Door> Link<D> {
     /// Serves until the process was told to end and every shard has closed its partitions, or until it must end: then says why.
     pub async fn run(door: D, parts: LinkParts<D::Io>) -> Result<(), String> {
         let checkpointer = Checkpointer::load(&door, parts.shards.len()).await;
+        let previous_index = parts.stored.index;
         let machine = Machine::new(
             parts.registration.id,
             parts.registration.incarnation,
@@ -108,6 +123,10 @@ impl<D: Door> Link<D> {
             registration: parts.registration,
             endpoints: parts.endpoints,
             needs_endpoints: parts.needs_endpoints,
+            refuses_acls: parts.refuses_acls,
+            has_found_acls: Cell::new(false),
+            unflushed_topics: RefCell::new(parts.unflushed_topics),
+            previous_index,
             machine: RefCell::new(machine),
             checkpointer,
             catch_up: RefCell::default(),
@@ -150,6 +169,9 @@ impl<D: Door> Link<D> {
                 select::first(link.checkpointer.report(&link.door), patience).await;
                 if link.closed_clean.get() {
                     link.mark_disk(false).await;
+                }
+                if link.has_found_acls.get() {
+                    return Err(UNENFORCED_ACLS.to_owned());
                 }
                 return result;
             }
@@ -231,6 +253,16 @@ impl<D: Door> Link<D> {
     ) -> Result<(), Failure> {
         if level >= Level::REPLICA_REPORTS {
             self.checkpointer.check(&self.door, broker).await?;
+        }
+        let topics = self.unflushed_topics.borrow().clone();
+        if level >= Level::SAFE_DEFAULTS && !topics.is_empty() {
+            let report = UnflushedReport {
+                broker,
+                topics,
+                metadata_index: self.previous_index,
+            };
+            self.door.invoke(ReportUnflushed(report)).await?;
+            self.unflushed_topics.take();
         }
         if self.endpoints.is_empty() {
             return Ok(());
@@ -338,6 +370,12 @@ impl<D: Door> Link<D> {
             seen = self.to_publish.generation();
             let metadata = Arc::new(self.machine.borrow_mut().publication());
             let registered = metadata.registered;
+            self.lease.set_needs_peers(needs_peers(&metadata.image));
+            let has_acls = metadata.complete && !metadata.image.security.acls.is_empty();
+            if has_acls && self.refuses_acls && !self.has_found_acls.replace(true) {
+                tracing::error!("stopping: {UNENFORCED_ACLS}");
+                self.step(Event::WantsShutdown);
+            }
             // In this order, a probe never combines an unfenced broker with the count of a fenced one.
             self.in_service.fetch_and(registered, Ordering::AcqRel);
             self.update_catch_up();

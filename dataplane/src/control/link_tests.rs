@@ -148,6 +148,8 @@ fn start_link(
             boot: "one".to_owned(),
         };
         let parts = LinkParts {
+            refuses_acls: false,
+            unflushed_topics: Vec::new(),
             registration: BrokerRegistration {
                 id: BrokerId(1),
                 incarnation: Incarnation([1; 16]),

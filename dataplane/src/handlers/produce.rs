@@ -227,6 +227,7 @@ fn begin_batches<I: Io>(
                             route.as_deref().is_ok_and(|it| {
                                 shard.partitions.min_isr.is_replicated(it, partition.index)
                             }),
+                            acks,
                             now,
                         ) =>
                     {
@@ -450,10 +451,8 @@ fn begin_partition<I: Io>(
             match append(route, &partition, &batch, verdict, acks, &shard.partitions) {
                 Ok(appended) => {
                     traffic.add(shard.id, records.len());
-                    let acks = partition
-                        .acks()
-                        .required(acks, &appended, &shard.partitions.lease);
-                    let state = AppendState::of(partition, appended, acks);
+                    let state =
+                        AppendState::of(route, partition, appended, acks, &shard.partitions);
                     Ok(PendingState::Here(state))
                 }
                 Err(Refused::Busy) => Err(Blocked::Tail(partition, records.len())),

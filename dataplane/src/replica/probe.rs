@@ -2,19 +2,22 @@
 //!
 //! A broker probes the others while it reaches no controller. The response says whether the sender
 //! was fenced, so that it stops coordinating, and which of the topics that it leads were deleted, so
-//! that it stops accepting records for them.
+//! that it stops accepting records for them. Without enough responses it accepts none
+//! ([`control_api::isolation`]).
 
 use std::rc::Rc;
 
 use control_api::codec::{self, CodecError, Format, Kind, Tag};
 use control_api::ids::{BrokerId, RegisteredBroker, TopicId};
 use control_api::image::MetadataImage;
+use control_api::isolation::is_majority;
 use control_api::level::Level;
 use control_api::transactions::calls::{BrokerRequest, BrokerResponse};
-use futures::future::select_ok;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use wire::ErrorCode;
 
-use crate::io::Io;
+use crate::io::{Instant, Io};
 use crate::messages::backup::{BackupRequest, BackupResponse};
 use crate::shard::broker_calls::{APPEND_BYTES_MAX, CallError, Class, PendingCall};
 use crate::shard::services::Services;
@@ -27,13 +30,16 @@ const TOPICS_MAX: usize = 50_000;
 
 const EXISTS: Result<i64, i16> = Ok(0);
 const DELETED: Result<i64, i16> = Err(ErrorCode::UnknownTopicId as i16);
+/// The peer's metadata shows the sender as unfenced.
+const SUPPORTED: i16 = ErrorCode::BrokerNotAvailable as i16;
+const UNSUPPORTED: i16 = ErrorCode::StaleBrokerEpoch as i16;
 
 /// The requests between brokers that are not in [`BrokerRequest`], which is released and cannot
 /// grow. They are sent from feature level 11 on.
 #[derive(Debug, PartialEq)]
 pub(super) enum ExtraRequest {
     /// If the broker is known to be fenced, the response is `Ends`, with [`EXISTS`] or [`DELETED`]
-    /// for each topic. Otherwise it is `Failed`.
+    /// for each topic. Otherwise it is `Failed`, with [`SUPPORTED`] or [`UNSUPPORTED`].
     Probe {
         broker: RegisteredBroker,
         topics: Vec<TopicId>,
@@ -98,10 +104,13 @@ pub(super) fn respond<I: Io>(
 ) -> BrokerResponse {
     let image = services.image();
     let record = image.brokers.get(&broker.id);
-    let is_fenced = record.is_some_and(|it| it.epoch == broker.epoch && it.fenced);
+    let record = record.filter(|it| it.epoch == broker.epoch);
+    if record.is_some_and(|it| !it.fenced) {
+        return BrokerResponse::Failed(SUPPORTED);
+    }
     // If this broker is cut off too, its metadata may be older than the sender's.
-    if !is_fenced || services.lease.is_cut_off(services.io.now()) {
-        return BrokerResponse::Failed(ErrorCode::BrokerNotAvailable as i16);
+    if record.is_none() || services.lease.is_cut_off(services.io.now()) {
+        return BrokerResponse::Failed(UNSUPPORTED);
     }
     let state = |topic| match image.topics.contains_key(topic) {
         true => EXISTS,
@@ -114,13 +123,23 @@ pub(super) fn respond<I: Io>(
 pub(crate) async fn run<I: Io>(services: Rc<Services<I>>) {
     let io = &services.io;
     let lease = &services.lease;
+    let mut was_isolated = false;
     loop {
         let earliest = io.now().after_ms(PAUSE_MS);
         io.sleep_until(earliest.max(lease.cut_off_at())).await;
+        let asked_at = io.now();
         let mut fenced = None;
-        if lease.is_cut_off(io.now()) && services.metadata.is_complete() {
-            fenced = probe_all(&services).await;
+        if lease.is_cut_off(asked_at) && services.metadata.is_complete() {
+            fenced = probe_all(&services, asked_at).await;
         }
+        let is_isolated =
+            fenced.is_none() && services.metadata.is_registered() && lease.is_isolated(io.now());
+        if is_isolated && !was_isolated {
+            tracing::error!(
+                "this broker reaches neither the controllers nor enough other brokers; until it does, it refuses acks=all, and all writes to partitions without a follower"
+            );
+        }
+        was_isolated = is_isolated;
         // A controller may have responded meanwhile.
         if !lease.is_cut_off(io.now()) {
             lease.deleted_topics().replace(Vec::new());
@@ -131,6 +150,7 @@ pub(crate) async fn run<I: Io>(services: Rc<Services<I>>) {
             continue;
         };
         lease.deleted_topics().replace(deleted_topics);
+        lease.support(asked_at);
         if !was_fenced {
             tracing::warn!(
                 "other brokers report that this broker was fenced; it stops coordinating until it reaches a controller"
@@ -143,8 +163,8 @@ struct Fenced {
     deleted_topics: Vec<TopicId>,
 }
 
-/// The first report that this broker is fenced.
-async fn probe_all<I: Io>(services: &Services<I>) -> Option<Fenced> {
+/// The first report that this broker is fenced. Meanwhile it extends the lease if a majority supports it.
+async fn probe_all<I: Io>(services: &Services<I>, asked_at: Instant) -> Option<Fenced> {
     let image = services.image();
     let own = image.brokers.get(&services.broker)?;
     if image.feature_level < Level::PARTIAL_FAILURES {
@@ -162,26 +182,26 @@ async fn probe_all<I: Io>(services: &Services<I>) -> Option<Fenced> {
     let calls = &services.transaction_router.broker_calls;
     let peers = image.live_brokers().filter(|it| it.id != own.id);
     let pending = peers.filter_map(|it| calls.enqueue(it.id, Class::Markers, body.clone()).ok());
-    let reports = Vec::from_iter(pending.map(|call| Box::pin(topic_states(call))));
-    if reports.is_empty() {
-        return None;
-    }
-    let deadline = services.io.now().after_ms(RESPONSE_MS_MAX);
-    let first = select::until(&services.io, deadline, select_ok(reports)).await?;
-    let (states, _others) = first.ok()?;
+    let respond = |mut call: PendingCall| async move { call.response().await };
+    let mut responses = FuturesUnordered::from_iter(pending.map(respond));
+    let deadline = asked_at.after_ms(RESPONSE_MS_MAX);
+    let brokers = image.live_brokers().count();
+    let mut supporters = 1;
+    let states = loop {
+        match select::until(&services.io, deadline, responses.next()).await?? {
+            Ok(BrokerResponse::Ends(states)) => break states,
+            Ok(BrokerResponse::Failed(SUPPORTED)) => supporters += 1,
+            Ok(_) | Err(_) => {}
+        }
+        if is_majority(supporters, brokers) {
+            services.lease.support(asked_at);
+        }
+    };
     let topics = topics.into_iter().zip(states);
     let deleted = topics.filter_map(|(id, state)| (state == DELETED).then_some(id));
     Some(Fenced {
         deleted_topics: deleted.collect(),
     })
-}
-
-/// Fails unless the peer reports that this broker is fenced.
-async fn topic_states(mut call: PendingCall) -> Result<Vec<Result<i64, i16>>, ()> {
-    let Ok(BrokerResponse::Ends(states)) = call.response().await else {
-        return Err(());
-    };
-    Ok(states)
 }
 
 fn led_topics(image: &MetadataImage, broker: BrokerId) -> Vec<TopicId> {

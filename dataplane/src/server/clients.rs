@@ -173,6 +173,11 @@ impl<I: Io> Registry<I> {
         (id, kept)
     }
 
+    pub(super) fn clients(&self) -> Vec<Rc<Client<I>>> {
+        let open = self.open.borrow();
+        open.values().filter_map(|it| it.client.upgrade()).collect()
+    }
+
     pub(super) fn remove(&self, id: u64) {
         self.open.borrow_mut().remove(&id);
     }

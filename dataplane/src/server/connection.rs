@@ -24,7 +24,7 @@ use crate::request::error_count::counting;
 use crate::request::errors::RequestError;
 use crate::server::clients::{Client, Clients, KeptMemory, Move};
 use crate::server::pending::{PendingRequest, Started};
-use crate::server::{dispatch, login, migration, throttle};
+use crate::server::{dispatch, login, migration, revocation, throttle};
 use crate::shard::Shard;
 use crate::shard::message::{ClientHandoff, Message};
 use crate::task::boxed::boxed;
@@ -194,6 +194,11 @@ async fn read_requests<I: Io>(
     let io = &clients.shard.io;
     if !login::is_open(client) {
         boxed(|| login::run(client, frames)).await?;
+    }
+    // The metadata may have changed during the login, or while the connection moved between shards.
+    if let Some(reason) = revocation::reason(&clients.shard, &client.peer) {
+        login::log(clients, &client.peer, &reason);
+        return Err(RequestError::Unauthenticated(reason));
     }
     let activity = client.peer.activity();
     if let Some(activity) = activity {

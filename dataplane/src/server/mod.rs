@@ -14,6 +14,7 @@ mod overflow;
 mod pending;
 mod quota_wait;
 mod retention_checks;
+mod revocation;
 mod throttle;
 mod transactions;
 mod upkeep;
@@ -33,12 +34,13 @@ use crate::shard::final_logs::FinalLogs;
 use crate::shard::mesh::Receiver;
 use crate::shard::message::{ControlMessage, Message};
 use crate::shard::{
-    Shard, ShardParts, health, load_report, moves, reconcile, report, serve, slots, unverified,
-    watermarks,
+    Shard, ShardParts, health, load_report, moves, reconcile, report, serve, slots, unflushed,
+    unverified, watermarks,
 };
 use crate::share::Shares;
 use crate::tiering;
 use crate::transactions::{Coordinator as TransactionCoordinator, CoordinatorParts, resolver};
+use control_api::level::Level;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -96,6 +98,7 @@ impl<I: Io> Server<I> {
         ));
         shard.io.spawn(report::run(shard.clone()));
         shard.io.spawn(health::run(shard.clone()));
+        shard.io.spawn(unflushed::run(shard.clone()));
         let leading = shard.clone();
         let on_begun = move |key| {
             if !leading.stopping.get() {
@@ -145,7 +148,13 @@ impl<I: Io> Server<I> {
         loop {
             match inbox.receive().await {
                 Message::Metadata(metadata) => {
+                    let before = shard.image();
+                    if metadata.image.feature_level >= Level::SAFE_DEFAULTS {
+                        shard.log_shared.allow_stored_evictions();
+                        shard.partitions.wanted_markers.is_enabled.set(true);
+                    }
                     reconcile::take(shard, &metadata);
+                    revocation::close_revoked(clients, &before);
                     runtime.assign(&metadata);
                 }
                 Message::Watermarks(stored) => watermarks::load(shard, stored),

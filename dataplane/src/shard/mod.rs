@@ -38,6 +38,7 @@ pub(crate) mod slots;
 pub(crate) mod standing;
 pub mod strays;
 pub(crate) mod transaction_router;
+pub mod unflushed;
 pub mod unverified;
 pub(crate) mod watermarks;
 

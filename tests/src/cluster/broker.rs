@@ -20,9 +20,9 @@ use dataplane::limits::CONNECTIONS_MAX;
 use dataplane::metrics::Metrics;
 use dataplane::security::{Listener, Security};
 use dataplane::settings::ShardSettings;
-use dataplane::shard::Shard;
 use dataplane::shard::mesh::Sender;
 use dataplane::shard::message::{ControlMessage, Message};
+use dataplane::shard::{Shard, unflushed};
 
 use super::control::ControlPlane;
 use super::door::{SimDoor, load_image, open_disk};
@@ -209,7 +209,11 @@ async fn run(
     };
     let metrics = Metrics::new().unwrap();
     let link_metrics = LinkMetrics::new(&metrics.registry).unwrap();
-    let assembly = Assembly::new(shape, registration, stored, metrics, link_metrics);
+    let mut assembly = Assembly::new(shape, registration, stored, metrics, link_metrics);
+    if disk.lost_power {
+        let markers = io.list(&Path::new(DATA).join(unflushed::DIRECTORY)).await;
+        assembly.link.unflushed_topics = unflushed::topics_of(&markers.unwrap_or_default());
+    }
     *seen.control.borrow_mut() = Some(assembly.control);
     let mut listener = Some(listener);
     for (mut seat, inbox) in assembly.shards.into_iter().zip(&assembly.link.shards) {

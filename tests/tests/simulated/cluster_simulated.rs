@@ -54,6 +54,8 @@ mod tiered_restore;
 mod tiering;
 #[path = "cluster_simulated/unclean_elections.rs"]
 mod unclean_elections;
+#[path = "cluster_simulated/unflushed.rs"]
+mod unflushed;
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -355,13 +357,23 @@ fn after_a_loss_of_power_on_all_brokers_at_once_all_that_was_flushed_is_there() 
 
 #[test]
 fn what_is_acknowledged_and_not_flushed_is_shown_until_it_is() {
-    let (cluster, ..) = begin_with(1, &[("write.caching", "true"), ("flush.ms", "5000")]);
+    let (cluster, mut customer, place) =
+        begin_with(1, &[("write.caching", "true"), ("flush.ms", "5000")]);
+    // The leader has flushed the first batch, because the topic had no marker yet.
+    cluster.pass(200);
+    cluster.run(produce(&mut customer, &place));
+    let leader = record(&cluster).leader.unwrap();
+    let batches = |id| if id == leader { 1 } else { 2 };
     let shown = |id| {
         let family = metrics(&cluster, id).acked_unflushed_bytes;
         family.with_label_values(&["0"]).get() as usize
     };
     cluster.pass(2_000);
-    assert!(cluster.brokers().all(|id| shown(id) == batch().len()));
+    assert!(
+        cluster
+            .brokers()
+            .all(|id| shown(id) == batches(id) * batch().len())
+    );
     cluster.pass(5_000);
     assert!(cluster.brokers().all(|id| shown(id) == 0));
 }

@@ -27,11 +27,13 @@ use std::sync::Arc;
 
 /// The class name that Kafka's configuration uses.
 pub const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+const NO_AUTHORIZER: &str = "none";
 
 // A doc comment here would become the help text of the command.
 #[derive(Args, Clone, Debug, Default)]
 pub struct AuthorizerSettings {
-    /// Enforce ACLs: `standard`, or the class name of Kafka's StandardAuthorizer [default: every client may do everything]
+    /// Enforce ACLs: `standard`, or the class name of Kafka's StandardAuthorizer. `none` ignores them [default: every client may do
+    /// everything, and the broker stops if the cluster has ACLs]
     #[arg(long, global = true, env = "MILLRACE_AUTHORIZER_CLASS_NAME")]
     #[arg(value_name = "NAME")]
     pub authorizer_class_name: Option<String>,
@@ -44,6 +46,13 @@ pub struct AuthorizerSettings {
     #[arg(value_name = "BOOL", value_parser = BoolishValueParser::new())]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub allow_everyone_if_no_acl_found: Option<bool>,
+}
+
+impl AuthorizerSettings {
+    /// Whether the operator has asked for no authorizer, which an empty value does not.
+    pub fn ignores_acls(&self) -> bool {
+        self.authorizer_class_name.as_deref().map(str::trim) == Some(NO_AUTHORIZER)
+    }
 }
 
 /// One for the whole broker.
@@ -67,10 +76,10 @@ impl Authorizer {
         let super_users = super_users(settings.super_users.as_deref().unwrap_or_default())?;
         let class_name = settings.authorizer_class_name.as_deref();
         match class_name.unwrap_or_default().trim() {
-            "" => return Ok(None),
+            "" | NO_AUTHORIZER => return Ok(None),
             "standard" | STANDARD_AUTHORIZER => {}
             other => bail!(
-                "--authorizer-class-name: unknown authorizer `{}`; use `standard` or {STANDARD_AUTHORIZER}",
+                "--authorizer-class-name: unknown authorizer `{}`; use `standard` or {STANDARD_AUTHORIZER}, or `{NO_AUTHORIZER}` to ignore ACLs",
                 Printable(other)
             ),
         }

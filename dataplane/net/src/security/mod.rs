@@ -24,6 +24,8 @@ pub struct Security {
     pub inter_broker: Arc<Listener>,
     pub replication_tls: Option<Arc<tls::ClientTls>>,
     pub authorizer: Option<authorizer::Authorizer>,
+    /// The operator has said that this broker needs no authorizer, whatever ACLs the cluster has.
+    pub ignores_acls: bool,
     pub quotas: quota::Quotas,
     /// Whether clients may change the controller quorum and the feature level, and unregister brokers.
     pub allows_quorum_changes: bool,
@@ -42,11 +44,17 @@ impl Security {
             inter_broker: listener,
             replication_tls: None,
             authorizer: None,
+            ignores_acls: false,
             quotas: quota::Quotas::default(),
             allows_quorum_changes: true,
             described: BTreeMap::new(),
             unused_settings: Vec::new(),
         }
+    }
+
+    /// Whether the broker must not serve a cluster that has ACLs.
+    pub fn refuses_acls(&self) -> bool {
+        self.authorizer.is_none() && !self.ignores_acls
     }
 
     /// The listener whose address the broker registers with. Metadata without endpoints implies that it has the default name.

@@ -199,6 +199,30 @@ fn check_duplicate(appended: Appended) -> Result<Appended, Refused> {
     }
 }
 
+/// Asks for the topic's marker. Meanwhile the batch waits for its flush, because nothing would report its loss.
+#[cold]
+fn level_without_marker<I: Io>(
+    route: &TopicRoute<I>,
+    partition: &Partition<I>,
+    appended: &Appended,
+    level: Level,
+    partitions: &Partitions<I>,
+) -> Level {
+    let wanted = &partitions.wanted_markers;
+    if !wanted.is_enabled.get() {
+        return level;
+    }
+    if partition.log.keeps_before_flush() {
+        wanted.add(route.id, &route.unflushed);
+    }
+    partition.log.start_flush(appended.next_offset);
+    if level.needs_followers() {
+        Level::FlushedAndVisible
+    } else {
+        Level::Flushed
+    }
+}
+
 /// What has become of a batch of this shard.
 pub enum AppendState<I: Io> {
     Done(ProduceOutcome),
@@ -210,8 +234,27 @@ pub enum AppendState<I: Io> {
 }
 
 impl<I: Io> AppendState<I> {
-    pub fn of(partition: Rc<Partition<I>>, appended: Appended, acks: i16) -> Self {
-        match partition.acks().level_for(acks, &appended) {
+    pub fn of(
+        route: &TopicRoute<I>,
+        partition: Rc<Partition<I>>,
+        appended: Appended,
+        acks: i16,
+        partitions: &Partitions<I>,
+    ) -> Self {
+        let acks = partition
+            .acks()
+            .required(acks, &appended, &partitions.lease);
+        let mut level = partition.acks().level_for(acks, &appended);
+        let precedes_flush = match level {
+            Some(Level::Kept) => true,
+            Some(Level::Visible) => partition.write_caching(),
+            Some(Level::Flushed | Level::FlushedAndVisible) | None => false,
+        };
+        if precedes_flush && !route.unflushed.covers_batch() {
+            level =
+                level.map(|it| level_without_marker(route, &partition, &appended, it, partitions));
+        }
+        match level {
             Some(level) => AppendState::Waiting {
                 partition,
                 appended,

@@ -212,6 +212,7 @@ impl<I: Io> ForeignAppends<I> {
                 found
                     .as_deref()
                     .is_ok_and(|it| partitions.min_isr.is_replicated(it, foreign.key.partition)),
+                acks,
                 now,
             );
         let found = found.and_then(|route| match route.leader(foreign.key.partition)? {
@@ -253,12 +254,9 @@ impl<I: Io> ForeignAppends<I> {
                 let outcome = ProduceOutcome::not_appended(error, &partition, &batch);
                 Some(AppendState::Done(outcome))
             }
-            Ok(appended) => {
-                let acks = partition
-                    .acks()
-                    .required(acks, &appended, &partitions.lease);
-                Some(AppendState::of(partition, appended, acks))
-            }
+            Ok(appended) => Some(AppendState::of(
+                &route, partition, appended, acks, partitions,
+            )),
         }
     }
 }

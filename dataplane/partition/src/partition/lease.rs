@@ -5,10 +5,14 @@
 //! controller confirms its registration, it acknowledges only what its followers have stored too ([`LeaseState::Expired`]).
 //!
 //! It goes on while no controller answers, so it does not say that the metadata is current. [`Lease::confirmed_at`] does.
+//! But it then needs the support of other brokers ([`control_api::isolation`]): see [`LeaseState::Isolated`].
 
 use super::deleted_topics::DeletedTopics;
 use super::successors::Successors;
 use crate::io::Instant;
+use control_api::image::MetadataImage;
+use control_api::isolation::SUPPORT_MS;
+use control_api::level::Level;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -25,6 +29,9 @@ pub struct Lease(Arc<Times>);
 struct Times {
     /// 0 while it is revoked.
     end: AtomicU64,
+    /// When the support of the controllers or of other brokers runs out.
+    support_end: AtomicU64,
+    needs_peers: AtomicBool,
     /// 0 before it was ever missed.
     missed: AtomicU64,
     confirmed: AtomicU64,
@@ -42,6 +49,9 @@ pub enum LeaseState {
     /// The process was paused, and may have been deposed. A batch that the whole ISR has stored is safe regardless: the next leader is
     /// one of those replicas, and it stores nothing more of this leader epoch once it leads.
     Expired,
+    /// Its topics may have been replaced. It takes only `acks=1` batches of partitions with followers, which any failover may lose.
+    /// What it has appended before, it may acknowledge.
+    Isolated,
     /// The process is unregistered, superseded, halted, or has a stuck shard.
     Revoked,
 }
@@ -49,7 +59,7 @@ pub enum LeaseState {
 impl LeaseState {
     pub(crate) fn may_acknowledge(self, is_replicated: bool) -> bool {
         match self {
-            LeaseState::Held => true,
+            LeaseState::Held | LeaseState::Isolated => true,
             LeaseState::Expired => is_replicated,
             LeaseState::Revoked => false,
         }
@@ -65,10 +75,16 @@ impl LeaseState {
     }
 }
 
+/// Whether there are other brokers that can be asked for their support.
+pub fn needs_peers(image: &MetadataImage) -> bool {
+    image.feature_level >= Level::PARTIAL_FAILURES && image.live_brokers().nth(1).is_some()
+}
+
 impl Lease {
     #[doc(hidden)]
     pub fn state(&self, now: Instant) -> LeaseState {
         match self.0.end.load(Ordering::Relaxed) {
+            end if now.0 < end && self.is_isolated(now) => LeaseState::Isolated,
             end if now.0 < end => LeaseState::Held,
             0 => LeaseState::Revoked,
             _ => LeaseState::Expired,
@@ -83,8 +99,9 @@ impl Lease {
     /// Whether a batch may be appended although the lease is not held. A refusal counts as a miss.
     #[cold]
     #[doc(hidden)]
-    pub fn allows_replicated(&self, is_replicated: bool, now: Instant) -> bool {
-        let is_allowed = is_replicated && !self.is_revoked();
+    pub fn allows_replicated(&self, is_replicated: bool, acks: i16, now: Instant) -> bool {
+        let is_allowed =
+            is_replicated && !self.is_revoked() && !(acks == -1 && self.is_isolated(now));
         if !is_allowed {
             self.0.missed.fetch_max(now.0, Ordering::Relaxed);
         }
@@ -92,7 +109,7 @@ impl Lease {
     }
 
     pub fn holds(&self, now: Instant) -> bool {
-        let holds = now.0 < self.0.end.load(Ordering::Relaxed);
+        let holds = self.state(now) == LeaseState::Held;
         if !holds {
             self.0.missed.fetch_max(now.0, Ordering::Relaxed);
         }
@@ -107,6 +124,9 @@ impl Lease {
 
     /// How long it has left.
     pub fn nanos_left(&self, now: Instant) -> u64 {
+        if self.is_isolated(now) {
+            return 0;
+        }
         self.0.end.load(Ordering::Relaxed).saturating_sub(now.0)
     }
 
@@ -169,7 +189,25 @@ impl Lease {
         &self.0.successors
     }
 
+    /// Whether the cluster may have replaced this broker's topics without its knowledge.
+    #[inline]
+    pub fn is_isolated(&self, now: Instant) -> bool {
+        now.0 >= self.0.support_end.load(Ordering::Acquire)
+            && self.0.needs_peers.load(Ordering::Relaxed)
+    }
+
+    pub fn set_needs_peers(&self, needs_peers: bool) {
+        self.0.needs_peers.store(needs_peers, Ordering::Relaxed);
+    }
+
+    /// A request that was sent at this time has found support.
+    pub fn support(&self, asked_at: Instant) {
+        let end = asked_at.after_ms(SUPPORT_MS);
+        self.0.support_end.fetch_max(end.0, Ordering::Release);
+    }
+
     pub fn confirm(&self, at: Instant) {
+        self.support(at);
         self.0.successors.clear();
         self.set_reported_fenced(false);
         self.0.confirmed.store(at.0, Ordering::Relaxed);

@@ -55,6 +55,7 @@ pub(crate) mod tiering;
 mod transactional_append;
 pub mod transactions;
 mod truncation_guard;
+pub mod unflushed;
 mod upkeep;
 mod verification;
 pub mod watermark;

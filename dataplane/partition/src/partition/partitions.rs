@@ -15,6 +15,7 @@ use crate::partition::min_isr::MinIsr;
 use crate::partition::move_gate::MoveGate;
 use crate::partition::routes::{PartitionKey, Place, Readable, Routes, TopicRoute};
 use crate::partition::tiering::TierInbox;
+use crate::partition::unflushed::WantedMarkers;
 use crate::partition::{EpochEnd, EpochQuery, ListedOffset, OffsetQuery, Partition};
 use crate::partition::{errors, remote_offsets};
 use control_api::ids::TopicId;
@@ -46,6 +47,7 @@ pub struct Partitions<I: Io> {
     pub routes: RefCell<Routes<I>>,
     #[doc(hidden)]
     pub transaction_metrics: TransactionMetrics,
+    pub wanted_markers: WantedMarkers,
     pub(super) next_eviction_warning: Cell<Instant>,
 }
 
@@ -86,6 +88,7 @@ impl<I: Io> Partitions<I> {
             cut_gate: CutGate::default(),
             routes: RefCell::default(),
             transaction_metrics,
+            wanted_markers: WantedMarkers::default(),
             next_eviction_warning: Cell::default(),
         }
     }

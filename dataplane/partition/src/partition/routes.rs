@@ -4,6 +4,7 @@
 
 use crate::io::Io;
 use crate::partition::Partition;
+use crate::partition::unflushed::Marker;
 use config_tables::topic_config::TopicConfig;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{PartitionRecord, TopicRecord};
@@ -68,6 +69,7 @@ pub struct TopicRoute<I: Io> {
     pub config: TopicConfig,
     pub slots: RefCell<Vec<PartitionSlot<I>>>,
     pub metrics: Rc<crate::metrics::TopicMetrics>,
+    pub unflushed: Rc<Marker>,
 }
 
 /// `min.insync.replicas`, or all where there are fewer. It does not account for reassignments.

@@ -114,7 +114,8 @@ exec "$@" "--advertised-listeners=$internal,EXTERNAL://$host:$port"
 {{- end }}
 
 {{- define "millrace.brokerMounts" -}}
-- {name: tail, mountPath: /run/millrace}
+# The propagation shows the broker that the node has mounted this memory, which therefore outlives the container.
+- {name: tail, mountPath: /run/millrace, mountPropagation: HostToContainer}
 {{- range $key, $listener := .Values.listeners }}
 {{- if and $listener.tlsSecretName (or (eq $key "internal") $listener.enabled) }}
 {{ include "millrace.mount" (printf "%s-tls" $key) }}

@@ -6,6 +6,8 @@ metadata:
   name: {{ .Release.Name | quote }}
   labels: {{ include "millrace.labels" (list . "bootstrap") }}
 spec:
+  # No broker is ready while the controllers are down, but they keep serving.
+  publishNotReadyAddresses: true
   selector: {{ $labels }}
   ports:
     - {name: kafka, port: 9092}

@@ -31,10 +31,8 @@ spec:
   {{- trim . | nindent 2 }}
   {{- end }}
   {{- end }}
-  {{- if $id }}
-  # A broker can lead partitions while its other replicas are still catching up.
+  # A broker serves while its replicas are catching up, and while the controllers are down.
   publishNotReadyAddresses: true
-  {{- end }}
   selector:
     {{- toYaml $selector | nindent 4 }}
   ports:

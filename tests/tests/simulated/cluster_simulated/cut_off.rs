@@ -1,8 +1,9 @@
 //! A broker that leads no replicated partition reaches the other brokers, but no controller.
 
 use control_api::ids::{BrokerId, TopicId};
-use control_api::message::NewTopic;
+use control_api::message::{ControlError, NewTopic, Request, Response};
 use controlplane::command::MetaCommand;
+use dataplane::io::Io;
 use millrace_tests::cluster::by_id::Place;
 use millrace_tests::cluster::partial_faults::PartialFault;
 use millrace_tests::sweep::for_each_seed;
@@ -114,5 +115,79 @@ fn it_takes_records_for_a_sole_replica_until_the_topic_is_deleted() {
         PartialFault::Isolated(CUT_OFF).set(&rig.cluster, true);
         rig.cluster.pass(5_000);
         assert_eq!(produce(&rig), ErrorCode::NotLeaderOrFollower);
+    });
+}
+
+/// Asks the controllers' handler once.
+fn create_again(rig: &Rig) -> Result<(), ControlError> {
+    let topic = NewTopic {
+        name: rig.place.topic.to_string(),
+        id: TopicId([3; 16]),
+        partitions: 1,
+        replication_factor: 1,
+        assignment: vec![vec![BrokerId(1)]],
+        configs: Default::default(),
+    };
+    let request = Request::CreateTopics {
+        topics: vec![topic],
+        validate_only: false,
+    };
+    let now = rig.cluster.running(BrokerId(1)).unwrap().now();
+    match rig.cluster.control.borrow_mut().answer(request, now)? {
+        Response::Topics(mut results) => results.remove(0).map(drop),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn delete(rig: &Rig) {
+    let deletion = MetaCommand::DeleteTopics(vec![rig.place.id]);
+    rig.cluster.control.borrow_mut().propose(&deletion);
+}
+
+#[test]
+fn an_isolated_broker_takes_no_records_once_its_topic_is_created_again() {
+    for_each_seed(2, |seed| {
+        let rig = with_sole_replica(seed);
+        PartialFault::Isolated(CUT_OFF).set(&rig.cluster, true);
+        PartialFault::ControllerCut(CUT_OFF).set(&rig.cluster, true);
+        delete(&rig);
+        rig.wait_until("the topic is created", |rig| create_again(rig).is_ok());
+        assert_eq!(produce(&rig), ErrorCode::NotLeaderOrFollower);
+    });
+}
+
+#[test]
+fn a_name_is_not_reused_while_most_brokers_are_cut_off_together() {
+    for_each_seed(2, |seed| {
+        let rig = with_sole_replica(seed);
+        for broker in [BrokerId(2), CUT_OFF] {
+            PartialFault::PairCut([BrokerId(1), broker]).set(&rig.cluster, true);
+            PartialFault::ControllerCut(broker).set(&rig.cluster, true);
+        }
+        rig.cluster.pass(10_000);
+        delete(&rig);
+        assert_eq!(produce(&rig), ErrorCode::None);
+        let refusal = create_again(&rig);
+        assert!(matches!(
+            refusal,
+            Err(ControlError::InvalidReplicationFactor(_))
+        ));
+
+        PartialFault::ControllerCut(BrokerId(2)).set(&rig.cluster, false);
+        rig.wait_until("the topic is created", |rig| create_again(rig).is_ok());
+        assert_eq!(produce(&rig), ErrorCode::NotLeaderOrFollower);
+    });
+}
+
+#[test]
+fn most_brokers_take_records_through_an_outage_of_the_quorum() {
+    for_each_seed(2, |seed| {
+        let rig = with_sole_replica(seed);
+        rig.cluster.control.borrow_mut().set_available(false);
+        PartialFault::Isolated(BrokerId(1)).set(&rig.cluster, true);
+        for _ in 0..50 {
+            rig.cluster.pass(200);
+            assert_eq!(produce(&rig), ErrorCode::None);
+        }
     });
 }

@@ -12,6 +12,8 @@ use super::{PARTITIONS, PORT, TOPIC, World, control};
 /// A write takes some hundredths of a second then and the slowest less than a whole one, or longer than anybody waits.
 const SLOW: u64 = 75;
 const STUCK: u64 = 300_000;
+/// A topic's first record waits for its flush, and the later ones do not once its marker is stored.
+const MARKER_MS: u64 = 200;
 
 #[test]
 fn who_was_answered_from_memory_finds_the_record_before_a_kill_and_after() {
@@ -32,8 +34,9 @@ fn who_was_answered_from_memory_finds_the_record_before_a_kill_and_after() {
         };
         world.run(&clients, async {
             let mut client = Client::new(clients.clone());
-            client.produce(TOPIC, 0, b"flushed").await;
             client.acks = 1;
+            client.produce(TOPIC, 0, b"flushed").await;
+            clients.sleep_until(clients.now().after_ms(MARKER_MS)).await;
             for (slowness, offset) in [(SLOW, 1), (STUCK, 2)] {
                 world.simulation.slow_disk("broker", slowness);
                 let begun = clients.now();
@@ -71,8 +74,9 @@ fn what_waits_for_a_stuck_disk_is_shown_all_the_while() {
     let (_broker, process) = world.boot_process("broker", PORT);
     world.run(&clients, async {
         let mut client = Client::new(clients.clone());
-        client.produce(TOPIC, 0, &VALUE).await;
         client.acks = 1;
+        client.produce(TOPIC, 0, &VALUE).await;
+        clients.sleep_until(clients.now().after_ms(MARKER_MS)).await;
         world.simulation.slow_disk("broker", 100 * STUCK);
         // A checkpoint is due within a minute.
         for records in 1..=4 {

@@ -72,6 +72,11 @@ impl SaslState {
         self.session.is_some()
     }
 
+    /// The mechanism of the session.
+    pub fn mechanism(&self) -> Option<Mechanism> {
+        self.session.map(|it| it.mechanism)
+    }
+
     pub fn expects_raw_token(&self) -> bool {
         self.exchange.as_ref().is_some_and(|it| it.is_raw)
     }
