@@ -34,6 +34,7 @@ const FINAL_LOGS: SectionId = SectionId::new(112, 1);
 const FAILED_DISKS: SectionId = SectionId::new(113, 1);
 const AVOIDED_BROKERS: SectionId = SectionId::new(114, 1);
 const LOST_RACKS: SectionId = SectionId::new(115, 1);
+const REMOVED_BROKERS: SectionId = SectionId::new(116, 1);
 const DELETED_NAMES: SectionId = SectionId::new(122, 1);
 const FENCED_PEERS: SectionId = SectionId::new(123, 1);
 
@@ -60,6 +61,7 @@ impl Sectioned for MetaState {
         sections.put(FAILED_DISKS, &self.integrity.failed_disks);
         sections.put(AVOIDED_BROKERS, &self.unpublished.avoided);
         sections.put(LOST_RACKS, &self.unpublished.lost_racks);
+        sections.put(REMOVED_BROKERS, &self.unpublished.removed_brokers);
         sections.put(DELETED_NAMES, &self.unpublished.stale_names.deletions);
         sections.put(FENCED_PEERS, &self.unpublished.stale_names.peers);
     }
@@ -75,6 +77,7 @@ impl Sectioned for MetaState {
             deleted: sections.take(DELETED_TOPICS)?,
             avoided: sections.take(AVOIDED_BROKERS)?,
             lost_racks: sections.take(LOST_RACKS)?,
+            removed_brokers: sections.take(REMOVED_BROKERS)?,
             stale_names: StaleNames {
                 deletions: sections.take(DELETED_NAMES)?,
                 peers: sections.take(FENCED_PEERS)?,
@@ -220,5 +223,10 @@ impl MetaState {
         state.unpublished.avoided.loaded.push(BrokerId(6));
         state.unpublished.lost_racks.insert(key, 3);
         state
+    }
+
+    pub(crate) fn with_removed_broker(mut self, broker: BrokerId) -> Self {
+        self.unpublished.removed_brokers.push_back(broker);
+        self
     }
 }

@@ -8,11 +8,12 @@
 //!        | epochs: count u32 x { epoch i32, start i64 }
 //!        | closed segments: count u32 x { base i64, next i64, bytes u64, max timestamp i64, its batch's offset i64 }
 //!        | producers: count u32 x { id i64, epoch i16, last ms i64, records in a row u32, count u8 x { sequences 2 x i32, offsets 2 x i64, time i64 } }
-//!        | transactions (transactions.rs)
+//!        | transactions (transactions.rs) | arrivals (arrivals.rs)
 //!        | evicted producers: count u32 x { ids 2 x i64, first offset i64, last batches 2 x i64, active ms i64 } | crc32c
 //! ```
-//! A log without evicted producers is stored as version 4, which ends after the transactions.
-//! A log without transaction state is stored as version 3, which ends after the producers, so that earlier programs can open it.
+//! A log without evicted producers is stored as version 5, which ends after the arrivals.
+//! Without arrivals too it is stored as version 4, which ends after the transactions. Without transaction state too it is stored as
+//! version 3, which ends after the producers, so that earlier programs can open it.
 //! Version 1 had no high watermark: of a log that no other broker had a copy of, it is the recovery point. Up to version 2 nobody knew of
 //! producers' records beyond their batches here.
 
@@ -20,6 +21,7 @@ use std::collections::VecDeque;
 
 use control_api::ids::LeaderEpoch;
 
+use crate::log::arrivals::Arrivals;
 use crate::log::epochs::{EpochStart, Epochs};
 use crate::log::format::codec::{CodecError, Decoder, Encoder};
 use crate::log::format::index::Index;
@@ -33,8 +35,9 @@ use crate::log::types::Offset;
 pub(crate) const CHECKPOINT_FILE: &str = "checkpoint";
 
 const MAGIC: u32 = u32::from_be_bytes(*b"MRCP");
-const VERSION: u16 = 5;
-const VERSION_WITHOUT_EVICTIONS: u16 = 4;
+const VERSION: u16 = 6;
+const VERSION_WITHOUT_EVICTIONS: u16 = 5;
+const VERSION_WITHOUT_ARRIVALS: u16 = 4;
 const VERSION_WITHOUT_TRANSACTIONS: u16 = 3;
 const EPOCH_BYTES: usize = 12;
 const SEGMENT_BYTES: usize = 40;
@@ -85,6 +88,7 @@ pub(crate) struct Checkpoint {
     pub(crate) epochs: Epochs,
     pub(crate) segments: Vec<SegmentSummary>,
     pub(crate) producers: Producers,
+    pub(crate) arrivals: Arrivals,
 }
 
 impl Checkpoint {
@@ -102,6 +106,7 @@ impl Checkpoint {
             epochs: Epochs::default(),
             segments: Vec::new(),
             producers: Producers::default(),
+            arrivals: Arrivals::default(),
         }
     }
 
@@ -127,8 +132,10 @@ impl Checkpoint {
         let bytes = 64 + self.segments.len() * SEGMENT_BYTES + self.producers.len() * 180;
         let version = if !self.producers.evicted.ranges().is_empty() {
             VERSION
-        } else if !self.producers.transactions.is_empty() {
+        } else if !self.arrivals.is_empty() {
             VERSION_WITHOUT_EVICTIONS
+        } else if !self.producers.transactions.is_empty() {
+            VERSION_WITHOUT_ARRIVALS
         } else {
             VERSION_WITHOUT_TRANSACTIONS
         };
@@ -164,6 +171,9 @@ impl Checkpoint {
         if version > VERSION_WITHOUT_TRANSACTIONS {
             transactions::encode_state(&mut encoder, &self.producers.transactions);
         }
+        if version > VERSION_WITHOUT_ARRIVALS {
+            self.arrivals.encode(&mut encoder);
+        }
         if version > VERSION_WITHOUT_EVICTIONS {
             encode_evicted(&mut encoder, &self.producers.evicted);
         }
@@ -188,7 +198,7 @@ impl Checkpoint {
         if log_start.0 < 0 || recovery.segment > recovery.offset || starts_behind {
             return Err(CodecError::Malformed);
         }
-        let checkpoint = Checkpoint {
+        let mut checkpoint = Checkpoint {
             clean,
             log_start,
             high_watermark: high_watermark.unwrap_or(recovery.offset),
@@ -196,7 +206,16 @@ impl Checkpoint {
             epochs: decode_epochs(&mut decoder)?,
             segments: decode_segments(&mut decoder)?,
             producers: decode_producers(&mut decoder, version)?,
+            arrivals: if version > VERSION_WITHOUT_ARRIVALS {
+                Arrivals::decode(&mut decoder)?
+            } else {
+                Arrivals::default()
+            },
         };
+        if version > VERSION_WITHOUT_EVICTIONS {
+            let evicted = decode_evicted(&mut decoder)?;
+            checkpoint.producers.restore_evicted(evicted);
+        }
         decoder.end()?;
         Ok(checkpoint)
     }
@@ -291,9 +310,6 @@ fn decode_producers(decoder: &mut Decoder<'_>, version: u16) -> Result<Producers
     if version > VERSION_WITHOUT_TRANSACTIONS {
         producers.transactions = transactions::decode_state(decoder)?;
     }
-    if version > VERSION_WITHOUT_EVICTIONS {
-        producers.restore_evicted(decode_evicted(decoder)?);
-    }
     Ok(producers)
 }
 
@@ -363,7 +379,17 @@ mod tests {
                 max_timestamp_offset: Offset(7),
             }],
             producers,
+            arrivals: Arrivals::default(),
         }
+    }
+
+    #[test]
+    fn a_checkpoint_with_arrivals_is_still_read() {
+        let mut checkpoint = checkpoint();
+        (checkpoint.arrivals).record(Offset(510)..Offset(600), Offset(500), 123_456);
+        let stored = golden("log-checkpoint.5", || checkpoint.encode());
+        assert_eq!(checkpoint.encode(), stored);
+        assert_eq!(Checkpoint::decode(&stored), Ok(checkpoint));
     }
 
     #[test]
@@ -392,7 +418,7 @@ mod tests {
         let mut checkpoint = checkpoint();
         let evicted = EvictedProducers::from_ranges(vec![range]).unwrap();
         checkpoint.producers.restore_evicted(evicted);
-        let stored = golden("log-checkpoint.5", || checkpoint.encode());
+        let stored = golden("log-checkpoint.6", || checkpoint.encode());
         assert_eq!(checkpoint.encode(), stored);
         assert_eq!(Checkpoint::decode(&stored), Ok(checkpoint));
     }
