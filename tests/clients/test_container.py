@@ -30,8 +30,8 @@ def box():
 def test_check_reports_the_fallback_and_the_limits(box):
     report = box.output("millrace-broker", "check")
     assert "seccomp" in report and "falls back to epoll" in report
-    assert "512 MiB (the cgroup's limit): a tail of 58 MiB" in report
-    assert re.search(r"ok +shared memory", report)
+    assert "512 MiB (the cgroup's limit): a tail of 128 MiB" in report
+    assert re.search(r"ok +shared memory +/dev/shm is not used", report)
     assert ("1, not pinned" in report) == (len(os.sched_getaffinity(0)) > 1)
     report = box.output("millrace-broker", "check", "--io=epoll", "--memory=256MiB", "--pin")
     assert "falls back" not in report and "256 MiB (--memory)" in report and "1, pinned" in report

@@ -202,7 +202,7 @@ impl<D: Door> Link<D> {
                 if self.closed_clean.get() {
                     self.mark_disk(false).await;
                 }
-                if link.has_found_acls.get() {
+                if self.has_found_acls.get() {
                     return Err(UNENFORCED_ACLS.to_owned());
                 }
                 return result;
@@ -364,6 +364,9 @@ impl<D: Door> Link<D> {
         }
         if !matches!(answer, Err(Failure::Unreachable)) {
             self.metrics.beaten(self.door.now().nanos_since(sent));
+        }
+        if answer.as_ref().is_ok_and(|it| !it.fenced) {
+            self.lease.continue_support(sent);
         }
         self.step(Event::Beat {
             sent,

@@ -30,8 +30,10 @@ const TOPICS_MAX: usize = 50_000;
 
 const EXISTS: Result<i64, i16> = Ok(0);
 const DELETED: Result<i64, i16> = Err(ErrorCode::UnknownTopicId as i16);
-/// The peer's metadata shows the sender as unfenced.
+/// The peer reaches no controller either, and its metadata shows the sender as unfenced.
 const SUPPORTED: i16 = ErrorCode::BrokerNotAvailable as i16;
+/// The peer's metadata is current, and shows the sender as unfenced.
+const UNFENCED: i16 = ErrorCode::None as i16;
 const UNSUPPORTED: i16 = ErrorCode::StaleBrokerEpoch as i16;
 
 /// The requests between brokers that are not in [`BrokerRequest`], which is released and cannot
@@ -39,7 +41,7 @@ const UNSUPPORTED: i16 = ErrorCode::StaleBrokerEpoch as i16;
 #[derive(Debug, PartialEq)]
 pub(super) enum ExtraRequest {
     /// If the broker is known to be fenced, the response is `Ends`, with [`EXISTS`] or [`DELETED`]
-    /// for each topic. Otherwise it is `Failed`, with [`SUPPORTED`] or [`UNSUPPORTED`].
+    /// for each topic. Otherwise it is `Failed`, with [`SUPPORTED`], [`UNFENCED`] or [`UNSUPPORTED`].
     Probe {
         broker: RegisteredBroker,
         topics: Vec<TopicId>,
@@ -105,11 +107,12 @@ pub(super) fn respond<I: Io>(
     let image = services.image();
     let record = image.brokers.get(&broker.id);
     let record = record.filter(|it| it.epoch == broker.epoch);
+    let is_cut_off = services.lease.is_cut_off(services.io.now());
     if record.is_some_and(|it| !it.fenced) {
-        return BrokerResponse::Failed(SUPPORTED);
+        return BrokerResponse::Failed(if is_cut_off { SUPPORTED } else { UNFENCED });
     }
     // If this broker is cut off too, its metadata may be older than the sender's.
-    if record.is_none() || services.lease.is_cut_off(services.io.now()) {
+    if record.is_none() || is_cut_off {
         return BrokerResponse::Failed(UNSUPPORTED);
     }
     let state = |topic| match image.topics.contains_key(topic) {
@@ -191,6 +194,7 @@ async fn probe_all<I: Io>(services: &Services<I>, asked_at: Instant) -> Option<F
         match select::until(&services.io, deadline, responses.next()).await?? {
             Ok(BrokerResponse::Ends(states)) => break states,
             Ok(BrokerResponse::Failed(SUPPORTED)) => supporters += 1,
+            Ok(BrokerResponse::Failed(UNFENCED)) => services.lease.continue_support(asked_at),
             Ok(_) | Err(_) => {}
         }
         if is_majority(supporters, brokers) {

@@ -40,7 +40,6 @@ use crate::shard::{
 use crate::share::Shares;
 use crate::tiering;
 use crate::transactions::{Coordinator as TransactionCoordinator, CoordinatorParts, resolver};
-use control_api::level::Level;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -149,10 +148,6 @@ impl<I: Io> Server<I> {
             match inbox.receive().await {
                 Message::Metadata(metadata) => {
                     let before = shard.image();
-                    if metadata.image.feature_level >= Level::SAFE_DEFAULTS {
-                        shard.log_shared.allow_stored_evictions();
-                        shard.partitions.wanted_markers.is_enabled.set(true);
-                    }
                     reconcile::take(shard, &metadata);
                     revocation::close_revoked(clients, &before);
                     runtime.assign(&metadata);

@@ -206,6 +206,14 @@ impl Lease {
         self.0.support_end.fetch_max(end.0, Ordering::Release);
     }
 
+    /// The controllers had not fenced this broker at this time. That does not end an isolation, because a broker that returns is
+    /// unfenced before it has the metadata that it missed.
+    pub fn continue_support(&self, asked_at: Instant) {
+        if !self.is_isolated(asked_at) {
+            self.support(asked_at);
+        }
+    }
+
     pub fn confirm(&self, at: Instant) {
         self.support(at);
         self.0.successors.clear();

@@ -5,6 +5,7 @@ use control_api::message::{ControlError, NewTopic, Request, Response};
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
 use millrace_tests::cluster::by_id::Place;
+use millrace_tests::cluster::control::Way;
 use millrace_tests::cluster::partial_faults::PartialFault;
 use millrace_tests::sweep::for_each_seed;
 use wire::ErrorCode;
@@ -153,6 +154,18 @@ fn an_isolated_broker_takes_no_records_once_its_topic_is_created_again() {
         delete(&rig);
         rig.wait_until("the topic is created", |rig| create_again(rig).is_ok());
         assert_eq!(produce(&rig), ErrorCode::NotLeaderOrFollower);
+
+        // Its heartbeats get it unfenced, but no metadata reaches it.
+        PartialFault::Isolated(CUT_OFF).set(&rig.cluster, false);
+        rig.cluster
+            .control
+            .borrow_mut()
+            .cuts
+            .remove(&(CUT_OFF, Way::FromBroker));
+        for _ in 0..30 {
+            rig.cluster.pass(200);
+            assert_eq!(produce(&rig), ErrorCode::NotLeaderOrFollower);
+        }
     });
 }
 
