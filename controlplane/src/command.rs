@@ -120,6 +120,13 @@ pub enum MetaCommand {
         generation: DiskGeneration,
     },
     ReportReplicas(ReplicaReports),
+    /// The broker's previous process lost the unflushed records of these topics.
+    RecordUnflushed {
+        broker: RegisteredBroker,
+        topics: Vec<TopicId>,
+        /// The brokers that have been running since before that.
+        survivors: Vec<BrokerId>,
+    },
     CreateAcls(Vec<Acl>),
     DeleteAcls(Vec<AclFilter>),
     AlterUsers(Vec<UserChange>),
@@ -175,6 +182,7 @@ formats! {
         143 PartitionsFailed { broker: RegisteredBroker, partitions: Vec<(TopicId, u32)> },
         144 ReportDiskGeneration { broker: RegisteredBroker, generation: DiskGeneration },
         145 ReportReplicas(ReplicaReports),
+        234 RecordUnflushed { broker: RegisteredBroker, topics: Vec<TopicId>, survivors: Vec<BrokerId> },
         146 CreateAcls(Vec<Acl>),
         147 DeleteAcls(Vec<AclFilter>),
         148 AlterUsers(Vec<UserChange>),
@@ -220,6 +228,7 @@ impl Command for MetaCommand {
             MetaCommand::ReportDiskGeneration { .. } | MetaCommand::ReportReplicas(_) => {
                 Level::REPLICA_REPORTS
             }
+            MetaCommand::RecordUnflushed { .. } => Level::SAFE_DEFAULTS,
             MetaCommand::CreateAcls(_)
             | MetaCommand::DeleteAcls(_)
             | MetaCommand::AlterUsers(_)

@@ -35,6 +35,7 @@ mod recovery;
 mod replica_health;
 mod replica_state;
 mod safe_defaults;
+mod safe_writes;
 mod security;
 mod share;
 mod storage_health;
@@ -102,6 +103,7 @@ fn every_version_of_everything_is_still_read() {
         [
             requests(),
             replica_health::requests(),
+            vec![safe_writes::request()],
             vec![Request::DescribeSettings],
             security::requests(),
             transactions::requests(),
@@ -156,6 +158,7 @@ fn every_version_of_everything_is_still_read() {
         [
             meta_commands(),
             replica_health::commands(),
+            vec![safe_writes::command()],
             security::commands(),
             vec![storage_health::acknowledge(90), recovery::command()],
             balancing::commands(),
@@ -198,6 +201,7 @@ fn every_version_of_everything_is_still_read() {
     known.extend(
         [
             STORAGE_SECTIONS,
+            safe_writes::STATE,
             RESERVATIONS,
             replica_state::IMAGE,
             tiering::IMAGE,
@@ -320,6 +324,20 @@ fn heartbeats_below_level_12_are_written_as_before() {
 }
 
 /// They are of one kind, so one file of that kind does not show them all.
+#[test]
+fn the_sections_of_stale_names_are_still_read_and_need_their_level() {
+    assert_eq!(
+        *safe_writes::state(Level(11)).stale_names(),
+        Default::default()
+    );
+    let state = safe_writes::state(Level::SAFE_DEFAULTS);
+    assert!(!state.stale_names().deletions.is_empty());
+    assert!(!state.stale_names().peers.is_empty());
+    let bytes = codec::encode_at(Level::SAFE_DEFAULTS, &state);
+    assert_eq!(golden(safe_writes::STATE, || bytes.clone()), bytes);
+    assert_eq!(codec::decode(&bytes), Ok(state));
+}
+
 #[test]
 fn every_change_of_a_quorum_is_still_read() {
     for (file, change) in quorum_changes() {

@@ -24,6 +24,7 @@ pub mod image;
 pub mod in_place;
 #[doc(hidden)]
 pub mod inspection;
+pub mod isolation;
 pub mod legacy;
 pub mod level;
 pub mod map;

@@ -18,6 +18,8 @@ pub enum LossCause {
     UncleanElection,
     /// Every holder had lost records, and the longest log of another replica was elected.
     DamagedHolders,
+    /// A broker lost its power or its shared memory while it acknowledged records before flushing them (feature level 12).
+    UnflushedRecords,
 }
 
 /// The latest unacknowledged loss of a partition.

@@ -63,7 +63,7 @@ fn subject_of(ReportFailure { broker, kind, text }: &ReportFailure) -> (String, 
             }
         }
         FailureKind::Mirror => format!("mirror: a fetch of broker {broker} failed"),
-        FailureKind::DeadLetters => format!("dead letters: broker {broker} dropped some"),
+        FailureKind::DeadLetters => format!("dead letters: broker {broker} could not write some"),
     };
     (subject, text)
 }

@@ -11,10 +11,12 @@ mod failures;
 mod groups;
 pub(crate) mod metrics;
 mod mirror;
+mod name_reuse;
 mod offsets;
 mod partitions;
 mod pruning;
 mod reports;
+mod reuse_waits;
 mod security;
 mod share;
 mod tiering;
@@ -156,6 +158,7 @@ pub struct HandlerState {
     config: HandlerConfig,
     sessions: Mutex<Sessions>,
     clock_tracker: Mutex<ClockTracker>,
+    reuse_waits: Mutex<reuse_waits::ReuseWaits>,
     monitor: Mutex<Monitor>,
     failures: Mutex<reports::Failures>,
     mirror_reports: Mutex<reports::MirrorReports>,
@@ -173,6 +176,7 @@ impl HandlerState {
             config,
             sessions: Mutex::new(Sessions::new(config.session_timeout)),
             clock_tracker: Mutex::new(ClockTracker::new(config.clock_jump_hold.as_millis() as i64)),
+            reuse_waits: Mutex::default(),
             monitor: Mutex::default(),
             failures: Mutex::default(),
             mirror_reports: Mutex::default(),

@@ -24,6 +24,7 @@ mod replica_state;
 mod replicas;
 mod reports;
 mod security;
+mod stale_names;
 mod storage_health;
 mod stored;
 mod tiering;
@@ -194,6 +195,10 @@ impl MetaState {
         self.unpublished.lost_racks.get(&key).is_some()
     }
 
+    pub(crate) fn stale_names(&self) -> &stale_names::StaleNames {
+        &self.unpublished.stale_names
+    }
+
     pub fn elections(&self) -> Elections {
         self.elections
     }
@@ -308,6 +313,11 @@ impl MetaState {
                 or_error(reports::disk_generation(&mut change, *broker, *generation))
             }
             MetaCommand::ReportReplicas(all) => or_error(reports::apply(&mut change, all)),
+            MetaCommand::RecordUnflushed {
+                broker,
+                topics,
+                survivors,
+            } => done(reports::unflushed(&mut change, *broker, topics, survivors)),
             MetaCommand::BeginEpochs { broker, epochs } => {
                 or_error(recovery::begin_epochs(&mut change, *broker, epochs))
             }

@@ -86,6 +86,7 @@ pub(super) fn delete(change: &mut Change, id: TopicId) -> Result<TopicRecord, Co
     let known = change.image.topics.get(&id).cloned();
     let record = known.ok_or(ControlError::UnknownTopic)?;
     deleted_topics::keep(change, &record);
+    super::stale_names::note_deletion(change, &record);
     if change.image.mirrors.topics.contains_key(&id) {
         change.push(MetadataEvent::MirroredTopicChanged {
             topic: id,

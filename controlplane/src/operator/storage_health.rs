@@ -63,6 +63,7 @@ pub async fn losses(
             LossCause::DamagedLeader => "damaged-leader",
             LossCause::UncleanElection => "unclean-election",
             LossCause::DamagedHolders => "damaged-holders",
+            LossCause::UnflushedRecords => "unflushed-records",
         };
         table.row([
             json!(topic_name(&image, topic)),

@@ -44,6 +44,8 @@ pub fn take<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
     }
     if metadata.image.feature_level >= Level::SAFE_DEFAULTS {
         shard.log_shared.track_arrivals();
+        shard.log_shared.allow_stored_evictions();
+        shard.partitions.wanted_markers.is_enabled.set(true);
     }
     if metadata.image.feature_level >= Level::INTERIM_CHECKPOINTS {
         (shard.log_shared).allow_interim_checkpoints(UNCHECKPOINTED_BYTES_MAX);
@@ -154,12 +156,12 @@ fn update_remotes<I: Io>(shard: &Shard<I>, topic: &TopicRecord) {
 fn take_topic<I: Io>(shard: &Rc<Shard<I>>, topic: &TopicRecord, config: TopicConfig) {
     shard.note_routing_change();
     let log_config = log_config(&config);
-    let metrics = match shard.partitions.topic_with_id(topic.id) {
+    let (metrics, unflushed) = match shard.partitions.topic_with_id(topic.id) {
         Some(known) => {
             standing::count_changes(shard, &known.record, topic);
-            known.metrics.clone()
+            (known.metrics.clone(), known.unflushed.clone())
         }
-        None => shard.metrics.topic(&topic.name),
+        None => (shard.metrics.topic(&topic.name), Rc::default()),
     };
     for (number, record) in topic.partitions.iter().enumerate() {
         let key = PartitionKey {
@@ -188,6 +190,7 @@ fn take_topic<I: Io>(shard: &Rc<Shard<I>>, topic: &TopicRecord, config: TopicCon
             config,
             slots: RefCell::new(slots),
             metrics,
+            unflushed,
         }));
 }
 

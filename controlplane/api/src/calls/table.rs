@@ -35,7 +35,7 @@ use crate::partitions::{
 };
 use crate::recovery::{EpochOutcome, NewEpoch, PartitionRecovery};
 use crate::registration::{BrokerRegistration, RegistrationWithoutDisk};
-use crate::replica_health::{DiskGeneration, PartitionHealth, ReplicaReports};
+use crate::replica_health::{DiskGeneration, PartitionHealth, ReplicaReports, UnflushedReport};
 use crate::security::acl::{Acl, AclFilter};
 use crate::security::quota::QuotaChange;
 use crate::security::scram::UserChange;
@@ -118,6 +118,8 @@ calls! {
     41 PartitionsFailed { broker: RegisteredBroker, partitions: Vec<(TopicId, u32)> } -> (), META, Level::DISKS;
     /// Sent during a registration, and whenever the broker has stored a higher generation.
     3 ReportDiskGeneration { broker: RegisteredBroker, generation: DiskGeneration } -> DiskCheck, META, Level::REPLICA_REPORTS;
+    /// Sent during a registration, after a power loss or the loss of shared memory.
+    80 ReportUnflushed(report: UnflushedReport) -> (), META, Level::SAFE_DEFAULTS;
     /// An image at the returned index shows the effects of the reports.
     4 ReportReplicas(reports: ReplicaReports) -> u64, META, Level::REPLICA_REPORTS;
     /// Linearizable. `None` selects all partitions that have a problem.
