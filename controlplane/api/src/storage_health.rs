@@ -20,6 +20,8 @@ pub enum LossCause {
     DamagedHolders,
     /// A restore could not bring back all of its records. It needs feature level 12.
     IncompleteBackup,
+    /// A broker lost its power or its shared memory while it acknowledged records before flushing them (feature level 12).
+    UnflushedRecords,
 }
 
 /// The latest unacknowledged loss of a partition.

@@ -64,6 +64,7 @@ pub async fn losses(
             LossCause::UncleanElection => "unclean-election",
             LossCause::DamagedHolders => "damaged-holders",
             LossCause::IncompleteBackup => "incomplete-backup",
+            LossCause::UnflushedRecords => "unflushed-records",
         };
         table.row([
             json!(topic_name(&image, topic)),
