@@ -16,6 +16,8 @@ WITHOUT_JSON = {"top", "completions"}
 # They only hold subcommands.
 NOUNS = {"topic", "group", "partition", "txn", "cluster", "quorum", "mirror", "quota", "user", "acl", "profile"}
 IN_RELEASE_TEST = {it.partition(":")[0] for it in release_json.COMMANDS.strip().splitlines()} | {"brokers drain", "profile list"}
+# The tests of their features run these with --json.
+TESTED_ELSEWHERE = {"delete-backup"}
 
 ON_A_RUNNING_CLUSTER = """
 topic describe-storage: orders
@@ -31,6 +33,7 @@ brokers maintenance: 2
 balancer mode: plan
 balancer exclude: orders
 balancer include: orders
+quorum init
 quorum transfer: 1
 log-level: debug --for 1s
 support-bundle: --output {scratch}/bundle
@@ -80,6 +83,7 @@ def test_every_subcommand_prints_json(tmp_path, monkeypatch):
         first.kill("broker", 2)
         wait_until(lambda: (result("brokers", *here)[1]["last_beat_ms"] or 0) > SESSION_MS, "the session to expire", every=0.3)
         parse("brokers remove", 2, "--yes", *here)
+        parse("brokers admit", 2, *here)
 
         data = ["--data", second.data]
         parse("dev stop", *data)
@@ -88,4 +92,4 @@ def test_every_subcommand_prints_json(tmp_path, monkeypatch):
         parse("dev", "--detach", *data)
 
     subcommands = set(re.findall(r"^### millrace (.+)", output("generate", "markdown").decode(), re.MULTILINE))
-    assert subcommands - covered - IN_RELEASE_TEST == WITHOUT_JSON | NOUNS
+    assert subcommands - covered - IN_RELEASE_TEST - TESTED_ELSEWHERE == WITHOUT_JSON | NOUNS

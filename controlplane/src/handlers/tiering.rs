@@ -34,7 +34,9 @@ impl<B: Backend> Handler<RenewStoreClaim> for Handlers<B> {
 
 impl<B: Backend> Handler<RestoreTopic> for Handlers<B> {
     async fn handle(&self, call: RestoreTopic) -> Outcome<RestoreTopic> {
-        let results: TopicResults = self.change_meta(MetaCommand::RestoreTopic(call.0)).await?;
+        let RestoreTopic(restore) = call;
+        (self.0).meta(|state| self.check_name_reuse(state, &restore.new_name))?;
+        let results: TopicResults = self.change_meta(MetaCommand::RestoreTopic(restore)).await?;
         for topic in results.iter().flatten() {
             info!(topic = topic.name, id = %topic.id, "topic restored");
         }

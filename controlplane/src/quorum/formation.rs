@@ -5,14 +5,11 @@
 //! with an empty disk therefore never starts a second cluster beside the others.
 
 use crate::config::Formation;
-use crate::group::Group;
 use crate::member::node_of;
 use crate::node::Node;
-use crate::raft::group_name;
-use crate::raft::machine::Machine;
 use crate::raft::network::introduce;
 use control_api::calls::QuorumProgress;
-use control_api::frame::META_GROUP;
+use control_api::frame::{META_GROUP, OFFSETS_GROUP};
 use control_api::message::ControlError;
 use openraft::BasicNode;
 use std::collections::BTreeMap;
@@ -40,13 +37,23 @@ pub(crate) async fn run(node: Arc<Node>, formation: Formation) {
     if *first != node.config.id {
         return;
     }
-    if formation != Formation::OnRequest {
-        keep_trying(&node, &node.meta, formation).await;
-    }
-    while node.meta.memory.is_blank() {
+    let mut logged = None;
+    while node.meta.memory.is_blank() || node.offsets.memory.is_blank() {
+        let outcome = if !node.meta.memory.is_blank() {
+            form_offsets(&node, formation).await
+        } else if formation == Formation::OnRequest {
+            Ok(())
+        } else {
+            form_cluster(&node, formation).await
+        };
+        if let Err(why) = outcome
+            && logged.as_ref() != Some(&why)
+        {
+            info!(why, "waiting to form or join a cluster");
+            logged = Some(why);
+        }
         sleep(ATTEMPT_INTERVAL).await;
     }
-    keep_trying(&node, &node.offsets, formation).await;
 }
 
 /// Makes one attempt. No request is remembered, so a later loss of the disks forms nothing.
@@ -67,33 +74,27 @@ pub(crate) async fn init(node: &Node) -> Result<QuorumProgress, ControlError> {
         let leader = Some(address.clone());
         return Err(ControlError::NotLeader { leader });
     }
-    let reason = attempt(node, &node.meta, Formation::OnRequest).await.err();
+    let reason = form_cluster(node, Formation::OnRequest).await.err();
     let reason = reason.unwrap_or_else(|| "the cluster is being formed".to_owned());
     Ok(QuorumProgress::Pending(reason))
 }
 
-async fn keep_trying<M: Machine>(node: &Node, group: &Group<M>, formation: Formation) {
-    let mut logged = None;
-    while group.memory.is_blank() {
-        if let Err(why) = attempt(node, group, formation).await
-            && logged.as_ref() != Some(&why)
-        {
-            let group = group_name(group.id);
-            info!(group, why, "waiting to form or join a cluster");
-            logged = Some(why);
-        }
-        sleep(ATTEMPT_INTERVAL).await;
-    }
+/// Forms both groups together, so that a peer that stops just afterwards holds up neither.
+async fn form_cluster(node: &Node, formation: Formation) -> Result<(), String> {
+    let members = ask_all(node, META_GROUP, formation).await?;
+    let offsets_members = ask_all(node, OFFSETS_GROUP, formation).await;
+    // An error means that another attempt was first, or that Raft has ended, which is reported.
+    let _ = node.meta.raft.initialize(members).await;
+    let Ok(members) = offsets_members else {
+        return form_offsets(node, formation).await;
+    };
+    let _ = node.offsets.raft.initialize(members).await;
+    Ok(())
 }
 
-async fn attempt<M: Machine>(
-    node: &Node,
-    group: &Group<M>,
-    formation: Formation,
-) -> Result<(), String> {
-    let members = ask_all(node, group.id, formation).await?;
-    // An error means that another attempt was first, or that Raft has ended, which is reported.
-    let _ = group.raft.initialize(members).await;
+async fn form_offsets(node: &Node, formation: Formation) -> Result<(), String> {
+    let members = ask_all(node, OFFSETS_GROUP, formation).await?;
+    let _ = node.offsets.raft.initialize(members).await;
     Ok(())
 }
 

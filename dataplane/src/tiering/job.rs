@@ -303,8 +303,31 @@ pub(super) async fn commit<I: Io>(
     };
     let id = shard.broker;
     let broker = RegisteredBroker { id, epoch };
-    (shard
-        .peers
-        .call_controller_batch(ChangeTiers { broker, changes }))
-    .await
+    let before = shard.image();
+    let call = ChangeTiers {
+        broker,
+        changes: changes.clone(),
+    };
+    let results = shard.peers.call_controller_batch(call).await;
+    for (change, result) in changes.iter().zip(&results) {
+        if result.is_ok() {
+            log_deletion(&before, change);
+        }
+    }
+    results
+}
+
+fn log_deletion(before: &MetadataImage, change: &TierChange) {
+    let state = before.replica_state(change.topic, change.partition);
+    if let Some(remote) = state.and_then(|it| it.remote)
+        && let Some(topic) = before.topics.get(&change.topic)
+        && change.start > remote.start
+    {
+        tracing::info!(
+            partition = %format_args!("{}-{}", topic.name, change.partition),
+            from = remote.start,
+            to = change.start,
+            "deleted the oldest records of a tiered partition"
+        );
+    }
 }

@@ -41,6 +41,10 @@ pub(super) async fn copy_acls<I: Io>(
     else {
         return Ok(());
     };
+    // One ACL would stop every broker that has no authorizer. The mirror reports that it has none.
+    if source.shard.security.refuses_acls() {
+        return Ok(());
+    }
     let at_source = match client.acls().await {
         Err(error) if code_of(&error) == Some(ErrorCode::SecurityDisabled) => None,
         acls => Some(acls?),

@@ -131,6 +131,15 @@ fn nobody_is_eligible_any_more_once_fewer_are_enough() {
     let of_topic = ConfigResource::Topic(topic("t", 1).id);
     for resource in [of_topic, ConfigResource::Broker(None)] {
         let mut cluster = with_topic(&[]);
+        // The topic's own value would hide the cluster's.
+        cluster.run(MetaCommand::AlterConfigs {
+            changes: vec![ConfigChange {
+                resource: ConfigResource::Topic(topic("t", 1).id),
+                operations: Vec::new(),
+                replace_all: true,
+            }],
+            list_defaults: BTreeMap::new(),
+        });
         let needed = |number| set(resource.clone(), "min.insync.replicas".to_owned(), number);
         cluster.run(needed("3"));
         cluster.fence(3);
