@@ -62,6 +62,7 @@ pub(super) fn note_loss(change: &mut Change, (topic, partition): (TopicId, u32),
         LossCause::OlderCopy
         | LossCause::OtherDisk
         | LossCause::UncleanElection
+        | LossCause::UnflushedRecords
         | LossCause::IncompleteBackup => false,
     };
     if !may_have_gaps || change.image.backup.summary.is_none() {
