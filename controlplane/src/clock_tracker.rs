@@ -9,6 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const SAMPLE_MS_MAX: i64 = 10_000;
 /// The medians are reused for this long, so that a heartbeat does not cost a sort.
 const MEDIANS_MS_MAX: i64 = 250;
+/// A host may run a controller and a broker, so this many clocks can be wrong for one cause.
+const CLOCKS_PER_HOST: usize = 2;
 
 pub(crate) struct ClockTracker {
     jump_hold_ms: i64,
@@ -30,6 +32,9 @@ struct Sample {
 struct Medians {
     lower_ms: i64,
     upper_ms: i64,
+    /// The medians, widened until the clocks of one host cannot move them past all the others.
+    earliest_ms: i64,
+    latest_ms: i64,
     taken_ms: i64,
 }
 
@@ -75,8 +80,8 @@ impl ClockTracker {
         let medians = self.medians?;
         let trusted_ms = self.follow(medians.upper_ms, now_ms);
         Some(ClockBounds {
-            earliest_ms: medians.lower_ms.min(trusted_ms) + now_ms,
-            latest_ms: medians.upper_ms.max(trusted_ms) + now_ms,
+            earliest_ms: medians.earliest_ms.min(trusted_ms) + now_ms,
+            latest_ms: medians.latest_ms.max(trusted_ms) + now_ms,
         })
     }
 
@@ -104,9 +109,13 @@ impl ClockTracker {
         offsets.sort_unstable();
         let count = offsets.len() + unknown;
         let lower = (count.checked_sub(1)? / 2).checked_sub(unknown)?;
+        let upper = count / 2;
+        let last = offsets.len().checked_sub(1)?;
         Some(Medians {
             lower_ms: *offsets.get(lower)?,
-            upper_ms: *offsets.get(count / 2)?,
+            upper_ms: *offsets.get(upper)?,
+            earliest_ms: *offsets.get(lower.min(last.saturating_sub(CLOCKS_PER_HOST)))?,
+            latest_ms: *offsets.get(upper.max(last.min(CLOCKS_PER_HOST)))?,
             taken_ms: now_ms,
         })
     }
@@ -155,10 +164,27 @@ mod tests {
                 skews[wrong] = Some(skew_ms);
                 let found = errors(&mut ClockTracker::new(HOLD_MS), &skews, 0).unwrap();
                 let expected = match count {
-                    2 => [skew_ms.min(0), skew_ms.max(0)],
+                    2 | 3 => [skew_ms.min(0), skew_ms.max(0)],
                     _ => [0, 0],
                 };
                 assert_eq!(found, expected, "{skews:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_two_clocks_of_one_host_do_not_outvote_the_others() {
+        for count in 3..8 {
+            for skew_ms in [MONTH_MS, -MONTH_MS] {
+                let mut skews = vec![Some(0); count];
+                skews[..2].fill(Some(skew_ms));
+                for stopped in 0..=count - 2 {
+                    skews[count - stopped..].fill(None);
+                    let found = errors(&mut ClockTracker::new(HOLD_MS), &skews, 0);
+                    let has_other_host = stopped < count - 2;
+                    let is_right = found.is_none_or(|[early, late]| early <= 0 && 0 <= late);
+                    assert!(is_right || !has_other_host, "{skews:?}: {found:?}");
+                }
             }
         }
     }

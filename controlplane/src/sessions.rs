@@ -42,6 +42,7 @@ struct BrokerSession {
     last: Duration,
     /// What its last heartbeat reported.
     metadata_index: u64,
+    refuses_acls: bool,
     /// Nobody listens where it did, which is known sooner than that it is silent.
     is_deaf: bool,
 }
@@ -100,6 +101,7 @@ impl Sessions {
         self.renew(beat.id, beat.epoch, record.incarnation, now);
         if let Some(session) = self.sessions.get_mut(&beat.id) {
             session.metadata_index = beat.metadata_index;
+            session.refuses_acls = beat.refuses_acls;
         }
         let broker = RegisteredBroker {
             id: beat.id,
@@ -152,6 +154,7 @@ impl Sessions {
             incarnation,
             last: now,
             metadata_index: 0,
+            refuses_acls: false,
             is_deaf: false,
         };
         self.sessions.insert(id, session);
@@ -178,6 +181,10 @@ impl Sessions {
         let session = self.sessions.get(&broker.id);
         let session = session.filter(|session| session.epoch == broker.epoch);
         session.map_or(0, |session| session.metadata_index)
+    }
+
+    pub(crate) fn refuses_acls(&self, id: BrokerId) -> bool {
+        self.sessions.get(&id).is_some_and(|it| it.refuses_acls)
     }
 
     /// Whether the broker has sent a heartbeat within half a session. A session that a new leader has granted does not count.

@@ -300,3 +300,16 @@ def test_a_destination_that_allows_everyone_gets_records_only_under_an_acl(pair,
         assert here.client.read("secrets") == []
         here.do("acl create --allow-principal User:ANONYMOUS --operation read --topic secrets")
         wait_until(lambda: len(here.client.read("secrets")) == 3, "the copy", every=0.3)
+
+
+def test_revoking_the_last_acl_at_the_source_does_not_open_the_copy(pair, tmp_path):
+    pair.at_source("topic create salaries -p 1")
+    access = "--allow-principal User:payroll --operation read --topic salaries"
+    pair.at_source(f"acl create {access}")
+    with Site(tmp_path / "open", **AUTHORIZER) as here:
+        flags = f"--source {pair.source.bootstrap} --source-config {pair.properties(ADMIN)} --no-quotas"
+        here.do(f"mirror create main --topic salaries {flags}")
+        wait_until(lambda: "User:payroll" in here.do("acl list --topic salaries"), "the copied ACL", every=0.3)
+        pair.at_source(f"acl delete {access}")
+        wait_until(lambda: "User:payroll" not in here.do("acl list --topic salaries"), "the revocation", every=0.3)
+        assert "placeholder" in here.do("acl list --topic salaries")

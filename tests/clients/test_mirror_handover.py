@@ -239,6 +239,8 @@ def test_a_rollback_keeps_deletions_and_leaves_no_acknowledged_record_behind(sou
     wait_until(lambda: [it.key for it in here.client.read("customers")] == [b"bob"], "the tombstone's removal", every=0.3)
     here.do("topic trim orders --partition 0 --before 4 --yes")
     rollback = f"mirror rollback --source {source.addresses} --bootstrap {here.addresses} --yes --topic .*"
+    assert "1 keys of customers-0 exist only in the former source" in here.refusal(rollback)
+    rollback += " --delete-keys"
     assert "topic trim orders --partition 0 --before 4" in here.refusal(rollback)
     source.do("topic trim orders --partition 0 --before 4 --yes")
 
@@ -260,7 +262,7 @@ def test_a_rollback_keeps_deletions_and_leaves_no_acknowledged_record_behind(sou
     assert "rolled back" in produce_text(here, "orders", "late").stderr and set(errors) <= {KafkaError.POLICY_VIOLATION}
     assert {it.key: it.value for it in source.client.read("customers")} == {b"alice": None, b"bob": b"address"}
     assert "0 records and 0 tombstones" in here.do(rollback)
-    here.do(f"{rollback} --cancel")
+    here.do(rollback.replace("--delete-keys", "--cancel"))
     fill(here, "orders", b"again")
 
 

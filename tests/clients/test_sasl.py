@@ -195,7 +195,7 @@ def test_a_user_cannot_act_as_another(secured):
 def test_a_user_who_is_deleted_during_the_exchange_does_not_log_in(secured):
     secured.add_users("leaving")
     with secured.admin() as admin, secured.connect() as client:
-        client.login("SCRAM-SHA-256", "leaving", password_of("leaving"))
+        # This is a first login, because the deletion would close a connection that has logged in.
         challenge = scram_challenge(client, "leaving")
         admin.call("AlterUserScramCredentials", 0, deletions=[{"name": "leaving", "mechanism": 1}])
 
@@ -203,7 +203,7 @@ def test_a_user_who_is_deleted_during_the_exchange_does_not_log_in(secured):
             return admin.call("DescribeUserScramCredentials", 0, users=[{"name": "leaving"}])["results"][0]["credential_infos"]
 
         wait_until(lambda: len(credentials()) == 1, "the deletion")
-        with pytest.raises(LoginFailed, match="during re-authentication"):
+        with pytest.raises(LoginFailed, match="during authentication"):
             client.authenticate(scram_final("leaving", challenge))
 
 

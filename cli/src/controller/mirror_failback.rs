@@ -41,9 +41,12 @@ pub(super) struct ReverseOptions<'a> {
 pub(crate) struct RollbackOptions {
     /// Let the former source keep the records and keys that were deleted here
     #[arg(long)]
-    keep_deleted: bool,
-    /// Copy nothing, and make the topics writable here again
+    pub(super) keep_deleted: bool,
+    /// Delete the former source's keys that a compacted topic no longer has here
     #[arg(long, conflicts_with = "keep_deleted")]
+    pub(super) delete_keys: bool,
+    /// Copy nothing, and make the topics writable here again
+    #[arg(long, conflicts_with_all = ["keep_deleted", "delete_keys"])]
     cancel: bool,
 }
 
@@ -256,17 +259,17 @@ pub(super) fn rollback(
         });
     }
     // A rollback that is refused at this point leaves the topics writable.
-    let records = clusters.connect(async |here, former| {
-        Plan::make(here, former, &pairs, options.keep_deleted).await?;
-        count_after_cuts(here, &pairs).await
+    let (records, keys) = clusters.connect(async |here, former| {
+        let plan = Plan::make(here, former, &pairs, options).await?;
+        Ok((count_after_cuts(here, &pairs).await?, plan.missing_keys()))
     })?;
     confirm(&format!(
-        "makes {} topics read-only here, appends {records} to them at the source, and replaces their group offsets there",
+        "makes {} topics read-only here, appends {records} to them at the source, deletes {keys} keys there, and replaces their group offsets there",
         pairs.len()
     ))?;
     let totals = clusters.connect(async |here, former| {
         freeze::freeze(here, &names).await?;
-        let plan = Plan::make(here, former, &pairs, options.keep_deleted).await?;
+        let plan = Plan::make(here, former, &pairs, options).await?;
         plan.run(here, former).await
     });
     let totals = totals.context(

@@ -6,6 +6,7 @@
 mod deletions;
 pub(super) mod freeze;
 
+use super::mirror_failback::RollbackOptions;
 use super::mirror_records::{OwnedRecord, RecordReader};
 use super::mirror_reverse::{Pair, cut_of};
 use anyhow::{Context, Result, bail, ensure};
@@ -63,7 +64,7 @@ impl Plan {
         here: &mut Client,
         former: &mut Client,
         pairs: &[Pair],
-        keeps_deleted: bool,
+        options: &RollbackOptions,
     ) -> Result<Plan> {
         let names = Vec::from_iter(pairs.iter().map(|it| it.name.as_str()));
         let partitions = here.partitions(&names, &[]).await?;
@@ -106,17 +107,21 @@ impl Plan {
             let is_compacted_here = config.compaction.is_some();
             let is_keyed = is_compacted_here || former_config.compaction.is_some();
             let has_changed = cut < log.end || former_log.start < log.start;
-            let copy = PartitionCopy {
+            let mut copy = PartitionCopy {
                 partition,
                 cut,
                 log,
                 former_log,
                 batch_bytes_max: BATCH_BYTES_MAX.min(former_config.max_message_bytes as usize / 2),
                 is_compacted_here,
-                compares_keys: is_keyed && has_changed && !keeps_deleted,
+                missing_keys: 0,
             };
             copy.verify(here, former).await?;
-            if !keeps_deleted && !is_compacted_here {
+            if is_keyed && has_changed && !options.keep_deleted {
+                copy.missing_keys =
+                    deletions::count_missing_keys(&copy, here, former, options.delete_keys).await?;
+            }
+            if !options.keep_deleted && !is_compacted_here {
                 deletions::check_trimmed(&copy, former, former_config.retention_ms).await?;
             }
             copies.push(copy);
@@ -126,6 +131,10 @@ impl Plan {
             groups,
             warnings,
         })
+    }
+
+    pub(super) fn missing_keys(&self) -> u64 {
+        self.copies.iter().map(|it| it.missing_keys).sum()
     }
 
     /// The topics must have been read-only since before the plan was made.
@@ -241,7 +250,13 @@ struct PartitionCopy {
     former_log: Range<i64>,
     batch_bytes_max: usize,
     is_compacted_here: bool,
-    compares_keys: bool,
+    /// How many keys have a value in the former source and no record here.
+    missing_keys: u64,
+}
+
+/// Timestamps do not count, because the former source may set its own.
+fn is_same(one: &OwnedRecord, other: &OwnedRecord) -> bool {
+    one.key == other.key && one.value == other.value && one.headers == other.headers
 }
 
 /// The next record in the former source that is a copy, or claims to be one.
@@ -266,17 +281,31 @@ impl PartitionCopy {
         )
     }
 
+    /// False if the log here has lost its end, so that new records lie before the cut.
+    async fn reaches_cut(&self, here: &mut Client, former: &mut Client) -> Result<bool> {
+        if self.log.end < self.cut {
+            return Ok(false);
+        }
+        if self.cut <= self.log.start.max(self.former_log.start) {
+            return Ok(true);
+        }
+        let last = || RecordReader::new(&self.partition, self.cut - 1..self.cut);
+        let both = last().next(here).await?.zip(last().next(former).await?);
+        Ok(both.is_none_or(|(own, original)| is_same(&own, &original)))
+    }
+
     /// Fails unless what the former source has after the cut is the start of what it is to get.
     async fn verify(&self, here: &mut Client, former: &mut Client) -> Result<()> {
         let (name, number) = &self.partition;
+        ensure!(
+            self.reaches_cut(here, former).await?,
+            "{name}-{number} has lost records here since its promotion, so its offsets no longer \
+             match those of the former source; copy its new records by hand"
+        );
         let (mut own, mut written) = self.readers();
         while let Some(found) = next_copy(&mut written, former).await? {
-            // The former source may set its own timestamps.
-            let is_same = |it: OwnedRecord| {
-                found.key == it.key && found.value == it.value && found.headers == it.headers
-            };
             ensure!(
-                own.next(here).await?.is_some_and(is_same),
+                own.next(here).await?.is_some_and(|it| is_same(&it, &found)),
                 "the former source has other records after the cut of {name}-{number}, at offset {}; they are late writes",
                 found.offset
             );
@@ -319,7 +348,7 @@ impl PartitionCopy {
         appender.flush(former).await?;
         wanted.into_iter().for_each(|it| place(it, copies_end));
         totals.records += appender.next_offset.abs_diff(self.former_log.end);
-        if self.compares_keys {
+        if self.missing_keys > 0 {
             totals.tombstones +=
                 deletions::delete_missing_keys(self, here, former, &mut appender).await?;
         }

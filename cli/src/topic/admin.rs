@@ -219,5 +219,10 @@ async fn describe_deletion(client: &mut Client, topics: &[String]) -> Option<Str
         RecordCount::of_topics(client, &names).await
     };
     let records = RecordCount::describe(count.await);
-    (!names.is_empty()).then(|| format!("deletes {} with {records}", name_all("topic", &names)))
+    (!names.is_empty()).then(|| {
+        format!(
+            "deletes {} with {records}, and any copies in the backup",
+            name_all("topic", &names)
+        )
+    })
 }

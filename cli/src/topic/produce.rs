@@ -178,7 +178,10 @@ async fn produce_json(
         if line.trim_ascii().is_empty() {
             continue;
         }
-        let parsed = record_json::parse(line).with_context(|| format!("line {number}"))?;
+        let parsed = record_json::parse(line).with_context(|| match waiting.first() {
+            Some((first, _)) => format!("nothing was sent from line {first} on: line {number}"),
+            None => format!("line {number}"),
+        })?;
         let evidence = (!is_decided).then(|| record_json::evidence(&parsed));
         is_decided |= evidence == Some(Evidence::Text);
         waiting.push((number, parsed));

@@ -17,6 +17,8 @@ pub struct BrokerHeartbeat {
     pub goodbye: bool,
     /// The host's clock, in milliseconds since 1970.
     pub clock_ms: Option<i64>,
+    /// The broker has no authorizer, and would stop if the cluster got an ACL.
+    pub refuses_acls: bool,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +64,7 @@ impl From<HeartbeatWithoutClock> for BrokerHeartbeat {
             wants_shutdown: old.wants_shutdown,
             goodbye: old.goodbye,
             clock_ms: None,
+            refuses_acls: false,
         }
     }
 }

@@ -143,6 +143,7 @@ pub(super) fn requests() -> Vec<Request> {
         wants_shutdown: true,
         goodbye: false,
         clock_ms: Some(1_700_000_000_000),
+        refuses_acls: true,
     };
     let commit = OffsetCommit {
         group: text("billing"),

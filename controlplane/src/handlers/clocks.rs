@@ -50,7 +50,8 @@ impl<B: Backend> Handlers<B> {
         let voters = members.filter(|it| it.votes);
         let mut servers = BTreeSet::from_iter(voters.map(|it| Server::Controller(it.node)));
         self.0.meta(|state| {
-            servers.extend((state.image().live_brokers()).map(|it| Server::Broker(it.id)));
+            // Stopping brokers must not give the majority to a wrong clock.
+            servers.extend(state.image().brokers.keys().map(|id| Server::Broker(*id)));
         });
         servers
     }

@@ -135,7 +135,8 @@ impl<B: Backend> Handler<ReportUnflushed> for Handlers<B> {
             let sessions = self.0.state().sessions();
             // Brokers that failed together with this one may not be fenced yet.
             let has_survived = |it: &&BrokerRecord| {
-                it.epoch.0 <= report.metadata_index && sessions.is_beating(it.id, self.0.now())
+                state.is_intact_since(it.id, report.metadata_index)
+                    && sessions.is_beating(it.id, self.0.now())
             };
             let survivors = state.image().live_brokers().filter(has_survived);
             survivors.map(|it| it.id).collect()

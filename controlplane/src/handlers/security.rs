@@ -109,7 +109,30 @@ impl<B: Backend> Handler<CreateAcls> for Handlers<B> {
     async fn handle(&self, CreateAcls(acls): CreateAcls) -> Outcome<CreateAcls> {
         require_level(&self.0)?;
         let security = self.read_meta(|it| it.image().security.clone()).await?;
+        if security.acls.is_empty() {
+            self.check_authorizers()?;
+        }
         propose_items(self, acls, |acl| security.has_acl(acl), false).await
+    }
+}
+
+impl<B: Backend> Handlers<B> {
+    /// Fails if the first ACL would stop a running broker.
+    fn check_authorizers(&self) -> Result<(), ControlError> {
+        let refusing = self.0.meta(|state| {
+            let sessions = self.0.state().sessions();
+            let ids = state.image().live_brokers().map(|it| it.id);
+            let ids = ids.filter(|id| sessions.refuses_acls(*id));
+            Vec::from_iter(ids.map(|id| id.to_string()))
+        });
+        if refusing.is_empty() {
+            return Ok(());
+        }
+        Err(ControlError::InvalidRequest(format!(
+            "These brokers have no authorizer, so an ACL would stop them: {}. Set their \
+             authorizer_class_name first.",
+            refusing.join(", ")
+        )))
     }
 }
 

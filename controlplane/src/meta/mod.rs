@@ -183,6 +183,12 @@ impl MetaState {
         self.unpublished.disks.get(&broker).copied()
     }
 
+    /// Whether the broker has kept its disk and its unflushed records since this index.
+    pub(crate) fn is_intact_since(&self, broker: BrokerId, index: u64) -> bool {
+        let since = self.unpublished.intact_since.get(&broker);
+        since.is_none_or(|it| *it <= index)
+    }
+
     /// Whether the broker must be admitted before it registers.
     pub fn is_removed(&self, broker: BrokerId) -> bool {
         self.unpublished.removed_brokers.contains(&broker)

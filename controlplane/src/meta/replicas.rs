@@ -27,6 +27,10 @@ pub(super) fn told_disk(change: &mut Change, id: BrokerId, disk: BrokerDisk, in_
     if in_service {
         return;
     }
+    let may_lack_records = disk.lost_power || known.is_some_and(|it| it != disk.id);
+    if may_lack_records && change.image.feature_level >= Level::SAFE_DEFAULTS {
+        change.unpublished.intact_since.insert(id, change.at.index);
+    }
     let (tracks_integrity, keeps_report) =
         (change.rules.tracks_integrity, change.uses_recovery_rule());
     if let Some(previous) = known.filter(|known| *known != disk.id) {

@@ -55,7 +55,7 @@ pub(super) fn disk_generation(
     Ok(Response::DiskChecked { is_older })
 }
 
-/// Records a loss for each partition of the topics, unless another holder has kept running. That one took over as after any failure
+/// Records a loss for each partition of the topics, unless another holder has kept its records. That one took over as after any failure
 /// of a leader, with every record but those that `acks=1` gives up.
 pub(super) fn unflushed(
     change: &mut Change,

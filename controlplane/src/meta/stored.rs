@@ -35,6 +35,7 @@ const FAILED_DISKS: SectionId = SectionId::new(113, 1);
 const AVOIDED_BROKERS: SectionId = SectionId::new(114, 1);
 const LOST_RACKS: SectionId = SectionId::new(115, 1);
 const REMOVED_BROKERS: SectionId = SectionId::new(116, 1);
+const INTACT_SINCE: SectionId = SectionId::new(117, 1);
 const DELETED_NAMES: SectionId = SectionId::new(122, 1);
 const FENCED_PEERS: SectionId = SectionId::new(123, 1);
 
@@ -62,6 +63,7 @@ impl Sectioned for MetaState {
         sections.put(AVOIDED_BROKERS, &self.unpublished.avoided);
         sections.put(LOST_RACKS, &self.unpublished.lost_racks);
         sections.put(REMOVED_BROKERS, &self.unpublished.removed_brokers);
+        sections.put(INTACT_SINCE, &self.unpublished.intact_since);
         sections.put(DELETED_NAMES, &self.unpublished.stale_names.deletions);
         sections.put(FENCED_PEERS, &self.unpublished.stale_names.peers);
     }
@@ -78,6 +80,7 @@ impl Sectioned for MetaState {
             avoided: sections.take(AVOIDED_BROKERS)?,
             lost_racks: sections.take(LOST_RACKS)?,
             removed_brokers: sections.take(REMOVED_BROKERS)?,
+            intact_since: sections.take(INTACT_SINCE)?,
             stale_names: StaleNames {
                 deletions: sections.take(DELETED_NAMES)?,
                 peers: sections.take(FENCED_PEERS)?,
@@ -227,6 +230,7 @@ impl MetaState {
 
     pub(crate) fn with_removed_broker(mut self, broker: BrokerId) -> Self {
         self.unpublished.removed_brokers.push_back(broker);
+        self.unpublished.intact_since.insert(broker, 7);
         self
     }
 }

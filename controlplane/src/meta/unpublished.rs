@@ -25,6 +25,8 @@ pub(super) struct Unpublished {
     pub(super) reserves: Map<(TopicId, u32), Reserve>,
     /// On which disk each broker had its replicas last, be it registered or not.
     pub(super) disks: BTreeMap<BrokerId, DiskId>,
+    /// The index at which each broker last returned from a power loss, or with another disk.
+    pub(super) intact_since: BTreeMap<BrokerId, u64>,
     /// The topics that were deleted last, oldest first: a request to create one of them may still be on its way.
     pub(super) deleted: VecDeque<TopicId>,
     /// Brokers that may not register until an operator admits them, oldest first.
@@ -151,6 +153,7 @@ impl Unpublished {
             let mut records = records.iter();
             image.brokers.contains_key(id) || records.any(|one| one.replicas.contains(id))
         });
+        (self.intact_since).retain(|id, _| self.disks.contains_key(id));
     }
 }
 

@@ -62,7 +62,11 @@ impl<'a> ObjectCheck<'a> {
             let located = |it| (*key, Directory::of(&image.cluster_id, &it, key.1), it);
             logs.extend(state.remote.filter(|it| !it.is_empty()).map(located));
         }
-        let entries = catalog.iter().flat_map(|it| &it.partitions);
+        // Lost copies are verified, but they do not decide which snapshot is restored.
+        let entries = catalog.iter().flat_map(|it| {
+            let lost = it.lost.iter().filter(|_| self.intact.is_some());
+            (it.partitions.iter()).chain(lost.map(|it| (&it.partition, &it.entry)))
+        });
         for (key, entry) in entries.filter(|(key, _)| image.topics.contains_key(&key.0)) {
             let located = |it: RemoteLog| (*key, names.base(&it, key.1), it);
             logs.extend(entry.copy.base.map(located));

@@ -358,6 +358,7 @@ impl<D: Door> Link<D> {
         }
         let sent = self.door.now();
         beat.clock_ms = Some(self.door.host_clock_ms());
+        beat.refuses_acls = self.refuses_acls;
         let answer = self.door.invoke(Heartbeat(beat)).await;
         if let Ok(response) = &answer {
             self.update_clock(response.clock, sent);

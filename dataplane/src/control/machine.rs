@@ -689,8 +689,9 @@ impl Machine {
             metadata_index: if has_said_all { self.served() } else { 0 },
             wants_shutdown: self.wants_shutdown,
             goodbye,
-            // The link reads it when it sends the heartbeat.
+            // The link sets these when it sends the heartbeat.
             clock_ms: None,
+            refuses_acls: false,
         })
     }
 }

@@ -5,7 +5,9 @@ use super::source::Source;
 use crate::io::Io;
 use crate::security::authorizer::{Authorizer, Requester};
 use anyhow::{Context, Result};
-use control_api::security::acl::{Operation, PatternType, ResourcePattern, ResourceType};
+use control_api::security::acl::{
+    Acl, AclEntry, Operation, PatternType, Permission, ResourcePattern, ResourceType,
+};
 use kafka_client::Client;
 use kafka_client::configs::Resource;
 use kafka_client::error::code_of;
@@ -13,6 +15,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
+const PLACEHOLDER_PRINCIPAL: &str = "User:millrace-mirror-placeholder";
 const OPT_OUT: &str = "use --no-acls (`mirror alter --acls false`) to let everyone read them";
 
 pub(super) enum Exposure {
@@ -85,6 +88,32 @@ pub(super) async fn find_exposure<I: Io>(
     Ok(Exposure::Topics(
         open_here.into_iter().map(str::to_owned).collect(),
     ))
+}
+
+/// ACLs that grant nothing, for copied patterns that have lost their last ACL at the source. Without
+/// them, revoking the last access there would open the copies to everyone here.
+pub(super) async fn placeholders<I: Io>(
+    source: &Source<I>,
+    client: &mut Client,
+    emptied: BTreeSet<ResourcePattern>,
+) -> Result<Vec<Acl>> {
+    let authorizer = source.shard.security.authorizer.as_ref();
+    if emptied.is_empty()
+        || !authorizer.is_some_and(allows_without_acls)
+        || allows_everyone(source, client).await?
+    {
+        return Ok(Vec::new());
+    }
+    let placeholder = |pattern| Acl {
+        pattern,
+        entry: AclEntry {
+            principal: PLACEHOLDER_PRINCIPAL.to_owned(),
+            host: "*".to_owned(),
+            operation: Operation::Read,
+            permission: Permission::Deny,
+        },
+    };
+    Ok(emptied.into_iter().map(placeholder).collect())
 }
 
 fn allows_without_acls(authorizer: &Authorizer) -> bool {

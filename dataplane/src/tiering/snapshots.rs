@@ -139,7 +139,11 @@ pub(super) async fn run<I: Io>(
         let interval_ms = interval_ms(&shard);
         let is_earlier = |it: &&BrokerRecord| it.id < shard.broker && !it.fenced;
         let turn = shard.with_image(|image| image.brokers.values().filter(is_earlier).count());
+        // Until the next snapshot, a restore would take a paused backup for a running one.
+        let is_pause_unstored = shard.with_image(backup_config).interval_ms.is_none()
+            && writer.backup.stored_cut() == current();
         let wait_ms = match intervals {
+            1 if is_pause_unstored => REQUEST_INTERVAL_MS.min(interval_ms),
             1 => pause_ms(&shard),
             _ => intervals * interval_ms,
         };

@@ -53,13 +53,52 @@ pub(super) async fn check_trimmed(
     Ok(())
 }
 
-/// Appends a tombstone for each key that has a value in the former source and no record here.
-/// Returns their number.
+/// A key that is missing here may have been lost instead of deleted, and then the former source has
+/// its last copy. So only the operator may allow its deletion.
+pub(super) async fn count_missing_keys(
+    copy: &PartitionCopy,
+    here: &mut Client,
+    former: &mut Client,
+    may_delete: bool,
+) -> Result<u64> {
+    let count = visit_missing_keys(copy, here, former, async |_, _| Ok(())).await?;
+    let (name, number) = &copy.partition;
+    ensure!(
+        count == 0 || may_delete,
+        "{count} keys of {name}-{number} exist only in the former source; add --delete-keys if they \
+         were deleted here, or --keep-deleted if they were lost"
+    );
+    Ok(count)
+}
+
+/// Appends a tombstone for each missing key, and returns their number.
 pub(super) async fn delete_missing_keys(
     copy: &PartitionCopy,
     here: &mut Client,
     former: &mut Client,
     appender: &mut Appender<'_>,
+) -> Result<u64> {
+    let delete = async |former: &mut Client, key| {
+        let tombstone = OwnedRecord {
+            offset: -1,
+            timestamp: wall_clock_ms(),
+            key: Some(key),
+            value: None,
+            headers: vec![(HEADER.to_vec(), None)],
+        };
+        appender.push(former, tombstone).await.map(drop)
+    };
+    let count = visit_missing_keys(copy, here, former, delete).await?;
+    appender.flush(former).await?;
+    Ok(count)
+}
+
+/// Visits each key that has a value in the former source and no record here. Returns their number.
+async fn visit_missing_keys(
+    copy: &PartitionCopy,
+    here: &mut Client,
+    former: &mut Client,
+    mut visit: impl AsyncFnMut(&mut Client, Vec<u8>) -> Result<()>,
 ) -> Result<u64> {
     let hasher = RandomState::new();
     let mut count = 0;
@@ -85,18 +124,10 @@ pub(super) async fn delete_missing_keys(
             }
         }
         for key in keys {
-            let tombstone = OwnedRecord {
-                offset: -1,
-                timestamp: wall_clock_ms(),
-                key: Some(key),
-                value: None,
-                headers: vec![(HEADER.to_vec(), None)],
-            };
-            appender.push(former, tombstone).await?;
+            visit(former, key).await?;
             count += 1;
         }
     }
-    appender.flush(former).await?;
     Ok(count)
 }
 

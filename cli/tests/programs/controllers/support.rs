@@ -478,6 +478,7 @@ impl Broker {
             wants_shutdown: false,
             goodbye: false,
             clock_ms: Some(UNIX_EPOCH.elapsed().unwrap().as_millis() as i64),
+            refuses_acls: false,
         }
     }
 

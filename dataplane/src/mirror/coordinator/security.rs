@@ -2,13 +2,14 @@
 
 use crate::io::Io;
 use crate::mirror::permissions::Ownership;
+use crate::mirror::protection;
 use crate::mirror::source::Source;
 use anyhow::Result;
 use control_api::calls::{AlterQuotas, CreateAcls, DeleteAcls};
 use control_api::image::MetadataImage;
 use control_api::message::ControlError;
 use control_api::mirror::MirrorChange;
-use control_api::security::acl::{Acl, AclFilter, PatternFilter};
+use control_api::security::acl::{Acl, AclFilter, PatternFilter, ResourceType};
 use kafka_client::Client;
 use kafka_client::error::code_of;
 use siphasher::sip::SipHasher13;
@@ -84,6 +85,13 @@ pub(super) async fn copy_acls<I: Io>(
             ));
         }
     }
+    let mut emptied = BTreeSet::from_iter(stale.iter().map(|it| it.pattern.clone()));
+    emptied.retain(|it| it.resource_type == ResourceType::Topic);
+    for acl in &wanted {
+        emptied.remove(&acl.pattern);
+    }
+    wanted.extend(protection::placeholders(source, client, emptied).await?);
+    stale.retain(|it| !wanted.contains(it));
     let missing = Vec::from_iter(wanted.into_iter().filter(|it| !image.security.has_acl(it)));
     create_acls(source, &missing, ownership, findings).await?;
     delete_acls(source, &stale).await

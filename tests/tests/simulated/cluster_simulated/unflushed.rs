@@ -56,3 +56,19 @@ fn a_replicated_partition_is_reported_only_if_no_holder_kept_running() {
         assert_eq!(lose_power(&mut rig, &[1, 2, 3]), 1);
     });
 }
+
+#[test]
+fn a_rolling_restart_during_the_outage_is_no_loss() {
+    let mut rig = Rig::with_configs(0, &CACHING);
+    rig.write(20);
+    rig.cluster.crash(BrokerId(1), CrashKind::PowerLost);
+    rig.wait_for_isr(&[2, 3]);
+    for broker in [2, 3] {
+        rig.stop(broker);
+        rig.start(broker);
+        rig.wait_for_isr(&[2, 3]);
+    }
+    rig.start(1);
+    rig.wait_for_isr(&[1, 2, 3]);
+    assert_eq!(rig.cluster.control.borrow().meta().loss_count(), 0);
+}
