@@ -234,14 +234,6 @@ async fn requests(
                 // A refusal may be what tells a program that it is too old, so that one reads it.
                 let level = match &response {
                     Response::Error(_) => Level::FIRST,
-                    // Operator commands from before level 9 send the same request and cannot read sections. Up to level 11 the older
-                    // version still holds all that a status has of the image.
-                    Response::Status(_)
-                        if (Level::SECTIONS..=Level::INCOMING_REPLICAS)
-                            .contains(&link.level.get()) =>
-                    {
-                        Level::REPLICA_REPORTS
-                    }
                     _ => link.level.get(),
                 };
                 let group = frame.group;

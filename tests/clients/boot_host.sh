@@ -47,4 +47,6 @@ systemd-id128 new >etc/machine-id
 mkdir .machine
 pivot_root . .machine
 umount --lazy .machine
+# As on a real host. In a container, systemd leaves this to its manager.
+mount --make-rshared /
 exec env -i container=millrace-test /usr/lib/systemd/systemd --unit=multi-user.target --log-target=journal

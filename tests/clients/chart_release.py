@@ -83,7 +83,7 @@ class Release:
         metadata = job["metadata"]
         if job["status"]:
             return
-        if metadata["name"] != "millrace-defaults":
+        if metadata["name"] not in ("millrace-init", "millrace-defaults"):
             if metadata["uid"] not in self.process_by_job_uid:
                 self.process_by_job_uid[metadata["uid"]] = self.start_job(job)
             if self.process_by_job_uid[metadata["uid"]].poll() != 0:

@@ -20,6 +20,8 @@ from secure_client import Client
 
 # The throwaway secret with which the archive was written.
 SECRET = "only-for-this-case-" * 3
+# The archived clusters have ACLs.
+AUTHORIZER = {"authorizer_class_name": "standard", "super_users": "User:ANONYMOUS"}
 
 
 class ArchivedCluster(ReleaseCluster):
@@ -39,8 +41,7 @@ class ArchivedCluster(ReleaseCluster):
         flags = super().flags(kind, number)
         if kind == "controller":
             return flags | {"data": self.data / "controller", "session_ms": 6000}
-        flags |= {"authorizer_class_name": "standard", "super_users": "User:ANONYMOUS"}
-        return flags | {"rack": f"rack-{number}", "tiered_store": self.data / "objects"}
+        return flags | AUTHORIZER | {"rack": f"rack-{number}", "tiered_store": self.data / "objects"}
 
     def millrace(self, *arguments: object, stdin: bytes = b"") -> subprocess.CompletedProcess[bytes]:
         """Runs `millrace` against this cluster, without the user's profiles. It may fail."""
@@ -86,7 +87,7 @@ class MirrorSource(ReleaseCluster):
         return self.stored_host
 
     def flags(self, kind: str, number: int) -> dict[str, Any]:
-        own = {"data": self.data / "controller", "session_ms": 6000} if kind == "controller" else {}
+        own = {"data": self.data / "controller", "session_ms": 6000} if kind == "controller" else AUTHORIZER
         return super().flags(kind, number) | own
 
     def is_address_free(self) -> bool:

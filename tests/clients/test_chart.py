@@ -372,7 +372,8 @@ def test_each_broker_has_its_own_service_and_address():
         assert printed.split()[-1] == f"--advertised-listeners=PLAINTEXT://{pod}.millrace-broker.streams.svc:9092,EXTERNAL://{address}"
     bootstrap = objects["Service", "millrace-external"]
     assert bootstrap["metadata"]["annotations"] == {"dns": "kafka.test"}
-    assert "publishNotReadyAddresses" not in bootstrap["spec"]
+    # No broker is ready while the controllers are down, and clients must still reach them.
+    assert bootstrap["spec"]["publishNotReadyAddresses"]
 
 
 @pytest.mark.parametrize("peers", [[], [PROMETHEUS]])

@@ -78,6 +78,7 @@ def test_a_cluster_runs_on_settings_in_kafkas_forms(tmp_path):
         data = "~/controller"
         secret_file = "~/secret"
         session-ms = "10s"
+        auto_init = true
         snapshot_log_bytes = "1 MiB"
         partition_metrics = false
     """

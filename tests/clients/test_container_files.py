@@ -31,6 +31,12 @@ CLUSTER_SECRET = {"secret": "a cluster secret that is only for this test"}
 RECORDS = [str(number) for number in range(1, 101)]
 
 
+def root_prefix(box):
+    """Runs a command as root in the container's mount namespace."""
+    end = box.prefix.index("prlimit")
+    return box.prefix[end - box.prefix[end::-1].index("nsenter") : end]
+
+
 class Engine:
     """Stands in for a container engine. The output of the processes goes to pytest."""
 
@@ -56,7 +62,7 @@ class Engine:
     def create(self, names, variables, mounts, **limits):
         host, box = next(self.free_hosts), self.stack.enter_context(container(**limits))
         self.add_names(host, names)
-        as_root = box.prefix[box.prefix.index("nsenter") : box.prefix.index("prlimit")]
+        as_root = root_prefix(box)
         hosts.do(*as_root, "mount", "--bind", self.hosts_file, "/etc/hosts")
         # This keeps the mount points off the machine's own file system.
         for parent in {Path(target).parent for target in mounts}:
@@ -64,6 +70,11 @@ class Engine:
         for target, source in mounts.items():
             hosts.do(*as_root, "mount", "-o", "X-mount.mkdir", *source, target)
         return dataclasses.replace(box, prefix=[*self.network.on(host), *box.prefix, *map("=".join, variables.items())])
+
+    def make_slave(self, box, target):
+        """The mount becomes the node's, and a copy that follows it covers it."""
+        for arguments in (["--make-shared"], ["--bind", target], ["--make-slave"]):
+            hosts.do(*root_prefix(box), "mount", *arguments, target)
 
     def start(self, box, command):
         process = self.stack.enter_context(subprocess.Popen([*box.prefix, *command], stdin=subprocess.DEVNULL))
@@ -196,6 +207,9 @@ class Pod:
         service, limits = workload["spec"].get("serviceName"), only["resources"]["limits"]
         names = [self.name, f"{self.name}.{service}", f"{self.name}.{service}.{chart.NAMESPACE}.svc"] if service else [self.name]
         self.sandbox = engine.create(names, {}, mounts, memory_mib=mib(limits["memory"]), cpus=int(limits.get("cpu", 1)))
+        for mount in only["volumeMounts"]:
+            if mount.get("mountPropagation") == "HostToContainer":
+                engine.make_slave(self.sandbox, mount["mountPath"])
         self.host = engine.host_by_name[self.name]
         self.address = engine.network.address(self.host)
         self.update(workload)

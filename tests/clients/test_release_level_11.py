@@ -56,16 +56,12 @@ class Level11Cluster(ArchivedCluster):
         wait_healthy(self)
 
 
-class AuthorizedSource(MirrorSource):
-    """Has an authorizer too, so that either cluster may mirror the other."""
+class TrustedSource(MirrorSource):
+    """Has the same secret, so that either cluster may mirror the other."""
 
     def __init__(self, target):
         super().__init__(target)
         self.secret_file = target.secret_file
-
-    def flags(self, kind, number):
-        authorizer = {"authorizer_class_name": "standard", "super_users": "User:ANONYMOUS"}
-        return super().flags(kind, number) | (authorizer if kind == "broker" else {})
 
 
 @pytest.fixture
@@ -77,7 +73,7 @@ def archive(tmp_path):
 
 @pytest.fixture
 def source(archive):
-    with AuthorizedSource(archive) as cluster:
+    with TrustedSource(archive) as cluster:
         cluster.start_when_free()
         yield cluster
 

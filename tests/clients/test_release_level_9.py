@@ -50,8 +50,10 @@ def check(cluster, expected):
     assert "2 users, 12 ACLs, 6 entities with quotas" in cluster.run("controller", "status").stdout
 
 
-def test_the_data_opens_and_survives_raising_the_level(tmp_path):
+def test_the_data_opens_and_survives_raising_the_level(tmp_path, monkeypatch):
     expected = unpack("bb3ee3d-level-9", tmp_path)
+    # The archive has ACLs, and its brokers ignored them.
+    monkeypatch.setenv("MILLRACE_AUTHORIZER_CLASS_NAME", "none")
     (tmp_path / "controller").rename(tmp_path / "controller-1")
     with ReleaseCluster(current_programs(), tmp_path, controllers=1, brokers=3) as cluster:
         cluster.start_all()

@@ -9,6 +9,7 @@ import shutil
 import signal
 import subprocess
 import textwrap
+from unittest import mock
 
 import confluent_kafka
 import pytest
@@ -97,7 +98,10 @@ class Runbooks:
 
 @pytest.fixture(scope="module")
 def book():
-    with SecureCluster({"CLIENT": "SASL_SSL"}, brokers=4, controllers=3, authorizer=True) as cluster:
+    # Other tests run `millrace dev` in /tmp, which makes the current profile ambiguous below it.
+    with mock.patch("tempfile.tempdir", "/var/tmp"):
+        cluster = SecureCluster({"CLIENT": "SASL_SSL"}, brokers=4, controllers=3, authorizer=True)
+    with cluster:
         for number in cluster.listeners:
             cluster.admin(number).close()
         book = Runbooks(cluster)

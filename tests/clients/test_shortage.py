@@ -72,7 +72,7 @@ def test_a_flood_of_connections_leaves_descriptors_to_logs(cluster, topic, tmp_p
     port, own_metrics = spare_port(cluster, 120), spare_port(cluster, 130)
     bootstrap = f"127.0.0.1:{port}"
     commands = [
-        controller_command(cluster, tmp_path / "controller", f"127.0.0.1:{quorum}", metrics=f"127.0.0.1:{metrics}"),
+        [*controller_command(cluster, tmp_path / "controller", f"127.0.0.1:{quorum}", metrics=f"127.0.0.1:{metrics}"), "--auto-init"],
         [
             "prlimit", f"--nofile={OPEN_FILES}",
             *broker_command(cluster, tmp_path / "broker", bootstrap, controllers=f"127.0.0.1:{quorum}",

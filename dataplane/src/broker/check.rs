@@ -17,7 +17,7 @@ use ring::host::{HostReport, probe};
 use ring::memory::require_tmpfs;
 use ring::{Backend, RingError};
 use std::fmt::Display;
-use std::fs;
+use std::fs::{self, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
@@ -304,6 +304,11 @@ pub(super) fn journal_directory(directory: &Path, data: &Path) -> anyhow::Result
 fn open_stored_files(data: &Path) -> anyhow::Result<()> {
     if data.exists() {
         check_access(data)?;
+    }
+    let lock = data.join("lock");
+    if lock.exists() {
+        let opened = OpenOptions::new().write(true).open(&lock);
+        opened.with_context(|| format!("cannot write to {}", lock.display()))?;
     }
     let disk = data.join(DISK_FILE);
     if disk.exists() {

@@ -56,11 +56,15 @@ struct Writer<I: Io> {
     backup: Coordinator<I>,
     /// Its snapshot is stored, so a retry need not store another.
     prepared: Option<Prepared>,
+    /// The claim of the last round, if that was this broker's and nothing has failed since.
+    last_round: Option<StoredClaim>,
     has_tested_store: bool,
 }
 
 struct Prepared {
     stored: StoredClaim,
+    /// The store's newest claim when the snapshot was begun.
+    parent: Option<StoredClaim>,
     /// `None` if the backup is paused, or there is none.
     round: Option<Round>,
     catalog: Arc<Catalog>,
@@ -109,6 +113,7 @@ pub(super) async fn run<I: Io>(
         ownership,
         backup: Coordinator::new(shard.clone(), garbage),
         prepared: None,
+        last_round: None,
         has_tested_store: false,
     };
     let current = || shard.with_image(|image| image.store_claims.current.sequence);
@@ -189,7 +194,7 @@ pub(super) async fn run<I: Io>(
 impl<I: Io> Writer<I> {
     async fn store_next(&mut self) -> Result<()> {
         let cluster = self.shard.with_image(|image| image.cluster_id.clone());
-        let newest = match self.ownership.check().await? {
+        let newest = match self.store_state().await? {
             StoreState::Owned(newest) => Some(newest),
             StoreState::Unclaimed => {
                 self.check_manifests().await?;
@@ -215,6 +220,7 @@ impl<I: Io> Writer<I> {
                 .note_stored(stored.snapshot, round, catalog)
                 .await;
         }
+        self.last_round = is_round.then_some(stored);
         let kept = Kept {
             newest: claim.sequence,
             cut: self.backup.stored_cut(),
@@ -230,6 +236,18 @@ impl<I: Io> Writer<I> {
                 .spawn(conditional_writes::watch(self.shard.clone()));
         }
         Ok(())
+    }
+
+    /// A round checks the store before its claim, so consecutive rounds need no second listing.
+    async fn store_state(&mut self) -> Result<StoreState, StoreError> {
+        let image = self.shard.image();
+        let has_backup = backup_config(&image).interval_ms.is_some();
+        match self.last_round.take() {
+            Some(last) if has_backup && last.claim == image.store_claims.current => {
+                Ok(StoreState::Owned(last))
+            }
+            _ => self.ownership.check().await,
+        }
     }
 
     /// A store without claims is not taken if it lacks this cluster's records. Outdated metadata would replace its snapshots.
@@ -256,7 +274,7 @@ impl<I: Io> Writer<I> {
         claim: StoreClaim,
         newest: Option<StoredClaim>,
     ) -> Result<StoredClaim> {
-        let first_attempt = self.try_store_claim(cluster, claim).await;
+        let first_attempt = self.try_store_claim(cluster, claim, newest).await;
         let is_refused = first_attempt
             .as_ref()
             .is_err_and(|it| it.is::<StoreError>());
@@ -268,18 +286,27 @@ impl<I: Io> Writer<I> {
             cut: self.backup.stored_cut(),
         };
         self.cleanup.keep_only(kept, 1).await?;
-        self.try_store_claim(cluster, claim).await
+        self.try_store_claim(cluster, claim, Some(newest)).await
     }
 
-    async fn try_store_claim(&mut self, cluster: &str, claim: StoreClaim) -> Result<StoredClaim> {
-        let prepared = match self.prepared.take().filter(|it| it.stored.claim == claim) {
+    async fn try_store_claim(
+        &mut self,
+        cluster: &str,
+        claim: StoreClaim,
+        parent: Option<StoredClaim>,
+    ) -> Result<StoredClaim> {
+        let is_current = |it: &Prepared| it.stored.claim == claim && it.parent == parent;
+        let prepared = match self.prepared.take().filter(is_current) {
             Some(prepared) => prepared,
-            None => self.prepare(claim).await?,
+            None => self.prepare(claim, parent).await?,
         };
         let is_round = prepared.round.is_some();
         let stored = self.prepared.insert(prepared).stored;
         // A round takes long, and a claim in another store would make that one this cluster's.
-        if is_round {
+        if is_round && parent.is_some() {
+            let state = self.ownership.check().await?;
+            ensure!(matches!(state, StoreState::Owned(_)), BEHIND);
+        } else if is_round {
             ensure!(self.ownership.allows_backup().await?, BEHIND);
         }
         let store = &self.shard.partitions.remote.store;
@@ -291,7 +318,11 @@ impl<I: Io> Writer<I> {
 
     /// Stores a snapshot, and with a backup the records up to its cut. A paused backup adds its
     /// last catalog.
-    async fn prepare(&mut self, claim: StoreClaim) -> Result<Prepared> {
+    async fn prepare(
+        &mut self,
+        claim: StoreClaim,
+        parent: Option<StoredClaim>,
+    ) -> Result<Prepared> {
         let shard = &*self.shard;
         let mut round = None;
         if let Some(interval_ms) = shard.with_image(backup_config).interval_ms {
@@ -332,6 +363,7 @@ impl<I: Io> Writer<I> {
         };
         Ok(Prepared {
             stored,
+            parent,
             round,
             catalog,
         })

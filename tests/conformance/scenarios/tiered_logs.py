@@ -125,11 +125,13 @@ def total_retention(broker: Broker) -> None:
     topic = TieredTopic.create(broker)
     topic.append(0, 1)
     topic.offload()
-    topic.append(0, first_ms=records.now_ms() - 1000)
+    # Millrace counts from a record's arrival at the earliest, so only a future time sets the others apart.
+    later_ms = records.now_ms() + 1_800_000
+    topic.append(0, first_ms=later_ms)
     topic.offload()
     # This record is larger than `retention.bytes` below.
-    broker.produce(topic.name, records.batch(bytes(1000)))
-    for case, configs, start in (("by time", {"retention_ms": DAY_MS}, 2), ("by size", {"retention_bytes": 500}, 3)):
+    broker.produce(topic.name, records.batch(bytes(1000), base_timestamp=later_ms + 1000))
+    for case, configs, start in (("by time", {"retention_ms": 1000}, 2), ("by size", {"retention_bytes": 500}, 3)):
         topic.configure(**configs)
         topic.wait_for(EARLIEST, start)
         topic.list_offsets(case, (0,))
