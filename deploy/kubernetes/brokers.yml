@@ -17,6 +17,8 @@ metadata:
   name: "millrace"
   labels: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: bootstrap}
 spec:
+  # No broker is ready while the controllers are down, but they keep serving.
+  publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: broker}
   ports:
     - {name: kafka, port: 9092}
@@ -137,7 +139,8 @@ spec:
           volumeMounts:
             - {name: secret, mountPath: /var/lib/millrace-secret, readOnly: true}
             - {name: data, mountPath: /var/lib/millrace}
-            - {name: tail, mountPath: /run/millrace}
+            # The propagation shows the broker that the node has mounted this memory, which therefore outlives the container.
+            - {name: tail, mountPath: /run/millrace, mountPropagation: HostToContainer}
       volumes:
         - name: secret
           secret: {secretName: "millrace", defaultMode: 288} # 0440

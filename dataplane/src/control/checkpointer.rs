@@ -6,8 +6,7 @@
 //! The watermarks let the next process show committed records at once, and notice a log that has lost some. The generation rises with
 //! each write and is reported afterwards, so the controllers recognize a data directory that was restored from an older copy.
 
-use super::door::Door;
-use super::machine::Failure;
+use super::door::{Door, Failure};
 use crate::log::gate::Gate;
 use crate::partition::routes::ShardId;
 use crate::task::event::Event;

@@ -3,16 +3,23 @@
 //!
 //! `tokio_door.rs` leads to real controllers; the simulator's leads to the control plane's pure state machines.
 
-use super::machine::Failure;
 use crate::io::{Instant, Io};
 use control_api::calls::Call;
 use control_api::ids::Position;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
-use control_api::message::{MetadataUpdate, Request, Response};
+use control_api::message::{ControlError, MetadataUpdate, Request, Response};
 use std::future::Future;
 use std::io;
 use std::sync::Arc;
+
+/// Why a call to the controllers has no response.
+#[derive(Debug)]
+pub enum Failure {
+    Refused(ControlError),
+    /// No controller answered.
+    Unreachable,
+}
 
 pub trait Door: 'static {
     /// That of the shards whose inboxes the link writes to.

@@ -4,8 +4,8 @@
 
 use super::catch_up::CatchUp;
 use super::checkpointer::Checkpointer;
-use super::door::Door;
-use super::machine::{Effect, Event, Failure, Machine, TURN_MS};
+use super::door::{Door, Failure};
+use super::machine::{Effect, Event, Machine, TURN_MS};
 use super::metrics::LinkMetrics;
 use crate::io::{ClusterClock, Instant, Io};
 use crate::limits::INBOX_FULL_PAUSE_MS;

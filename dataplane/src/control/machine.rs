@@ -14,6 +14,7 @@
 //! While a shard is stuck (`watchdog.rs`) there are no heartbeats and no lease, as if the whole process were. The same holds while
 //! the broker is ahead of the controllers (`rollback.rs`).
 
+use super::door::Failure;
 use super::failures::Failures;
 use super::rollback::{GuardedImage, WATCH_PAUSE_MS};
 use super::watchdog::Watchdog;
@@ -78,13 +79,6 @@ pub enum Event {
 }
 
 pub use control_api::calls::HeartbeatResponse as Beaten;
-
-#[derive(Debug)]
-pub enum Failure {
-    Refused(ControlError),
-    /// No controller answered.
-    Unreachable,
-}
 
 /// What is to be done. The answer to each comes back as an event.
 #[derive(Clone, Debug)]

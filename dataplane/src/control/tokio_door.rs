@@ -3,9 +3,8 @@
 use super::checkpointer::CHECKPOINT_FILE;
 use super::controllers_file::{load_controllers, store_controllers};
 use super::disk_file::{mark_boot, mark_clean, replace};
-use super::door::Door;
+use super::door::{Door, Failure};
 use super::image_file::store_image;
-use super::machine::Failure;
 use super::stray_report::StrayReporter;
 use crate::io::Instant;
 use crate::io::ring::RingIo;

@@ -19,8 +19,7 @@ use control_api::message::{BrokerDisk, ControlError, MetadataUpdate, Request, Re
 use dataplane::control::disk_file::{
     BOOT_FILE, DISK_FILE, format_disk, has_lost_power, parse_disk,
 };
-use dataplane::control::door::Door;
-use dataplane::control::machine::Failure;
+use dataplane::control::door::{Door, Failure};
 use dataplane::control::{CHECKPOINT_FILE, decode_image, encode_image};
 use dataplane::io::{Instant, Io};
 use dataplane::shard::unverified::UNVERIFIED_FILE;

@@ -392,8 +392,13 @@ fn what_is_acknowledged_and_not_flushed_is_shown_until_it_is() {
 
 #[test]
 fn a_follower_counts_that_an_unclean_election_has_cost_it_records() {
-    let (mut cluster, mut customer, place) =
-        begin_with(1, &[("unclean.leader.election.enable", "true")]);
+    let (mut cluster, mut customer, place) = begin_with(
+        1,
+        &[
+            ("unclean.leader.election.enable", "true"),
+            ("min.insync.replicas", "1"),
+        ],
+    );
     let first = record(&cluster).leader.unwrap();
     let others: Vec<_> = cluster.brokers().filter(|id| *id != first).collect();
     for id in &others {

@@ -15,7 +15,8 @@ use control_api::message::{BrokerRegistration, ControlError, MetadataUpdate, Res
 use controlplane::command::MetaCommand;
 use controlplane::meta::MetaState;
 use controlplane::sessions::Sessions;
-use dataplane::control::machine::{Beaten, Effect, Event, Failure, Machine, TURN_MS};
+use dataplane::control::door::Failure;
+use dataplane::control::machine::{Beaten, Effect, Event, Machine, TURN_MS};
 use dataplane::io::Instant;
 use dataplane::partition::routes::ShardId;
 use dataplane::shard::message::Reached;

@@ -289,6 +289,8 @@ fn a_journal_that_cannot_shrink_for_a_failed_log_still_takes_voids() {
     let shard = Shard::always_journaled(&simulation, OPTIONS.slots);
     shard.shared.journal.set_extra_buffers(OPTIONS.slots);
     shard.produce(1..2);
+    // The other logs may have displaced its last record, which would leave nothing to write.
+    shard.try_produce(&shard.logs[..1], 2..3).unwrap();
     simulation.fail_once(FileFault::WriteError, "t/0/00000000000000000000.log", 0);
     assert!(shard.io.run(shard.logs[0].flush()).unwrap().is_err());
     let mut rounds = 2;

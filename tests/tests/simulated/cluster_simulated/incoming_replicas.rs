@@ -90,7 +90,10 @@ fn a_destination_that_dies_as_the_leader_is_not_awaited() {
 fn a_destination_that_has_committed_alone_is_awaited_even_after_a_power_loss() {
     for_each_seed(2, |seed| {
         let mut rig = moving(
-            Rig::with_configs(seed, &[("write.caching", "true")]),
+            Rig::with_configs(
+                seed,
+                &[("write.caching", "true"), ("min.insync.replicas", "1")],
+            ),
             &[1],
             &[2, 3],
         );
