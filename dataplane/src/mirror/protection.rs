@@ -117,11 +117,11 @@ pub(super) async fn placeholders<I: Io>(
 }
 
 fn allows_without_acls(authorizer: &Authorizer) -> bool {
-    let stranger = Requester {
+    let anonymous = Requester {
         principal: "",
         address: Ipv4Addr::UNSPECIFIED.into(),
     };
-    let grants = authorizer.grants(&Default::default(), stranger, ResourceType::Topic, "");
+    let grants = authorizer.grants(&Default::default(), anonymous, ResourceType::Topic, "");
     grants.allows(Operation::Read)
 }
 
