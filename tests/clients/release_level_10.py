@@ -82,6 +82,7 @@ class MirrorSource(ReleaseCluster):
         host, port = target.expected["source_address"].split(":")
         super().__init__(target.programs, target.data / "source", int(port), controllers=1, brokers=1)
         self.stored_host = host
+        self.secret_file = target.secret_file
 
     def host(self, kind: str, number: int) -> str:
         return self.stored_host

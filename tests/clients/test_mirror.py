@@ -306,7 +306,7 @@ def test_revoking_the_last_acl_at_the_source_does_not_open_the_copy(pair, tmp_pa
     pair.at_source("topic create salaries -p 1")
     access = "--allow-principal User:payroll --operation read --topic salaries"
     pair.at_source(f"acl create {access}")
-    with Site(tmp_path / "open", **AUTHORIZER) as here:
+    with Site(tmp_path / "open", **AUTHORIZER, super_users="User:ANONYMOUS") as here:
         flags = f"--source {pair.source.bootstrap} --source-config {pair.properties(ADMIN)} --no-quotas"
         here.do(f"mirror create main --topic salaries {flags}")
         wait_until(lambda: "User:payroll" in here.do("acl list --topic salaries"), "the copied ACL", every=0.3)

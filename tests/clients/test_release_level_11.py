@@ -56,14 +56,6 @@ class Level11Cluster(ArchivedCluster):
         wait_healthy(self)
 
 
-class TrustedSource(MirrorSource):
-    """Has the same secret, so that either cluster may mirror the other."""
-
-    def __init__(self, target):
-        super().__init__(target)
-        self.secret_file = target.secret_file
-
-
 @pytest.fixture
 def archive(tmp_path):
     """Is not started."""
@@ -73,7 +65,7 @@ def archive(tmp_path):
 
 @pytest.fixture
 def source(archive):
-    with TrustedSource(archive) as cluster:
+    with MirrorSource(archive) as cluster:
         cluster.start_when_free()
         yield cluster
 

@@ -54,7 +54,8 @@ def warnings(cluster):
 
 
 def test_a_follower_whose_clock_is_a_month_ahead_deletes_nothing(tmp_path):
-    with ReleaseCluster(current_programs(), tmp_path, controllers=1, brokers=2) as cluster:
+    # Among three clocks, the two right ones could be one host's, so retention would wait.
+    with ReleaseCluster(current_programs(), tmp_path, controllers=1, brokers=3) as cluster:
         clock = start(cluster, ("broker", 2))
         create(cluster, "orders", [[1, 2]])
         write(cluster, "orders")

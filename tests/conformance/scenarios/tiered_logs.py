@@ -121,17 +121,19 @@ def delete_records(broker: Broker) -> None:
 
 @scenario
 def total_retention(broker: Broker) -> None:
-    """Retention by time removes the older of two uploads. Retention by size then removes the other, and keeps the local record."""
+    """Retention by time removes one upload and spares the next. Retention by size then removes that, and keeps the local record."""
     topic = TieredTopic.create(broker)
     topic.append(0, 1)
     topic.offload()
-    # Millrace counts from a record's arrival at the earliest, so only a future time sets the others apart.
-    later_ms = records.now_ms() + 1_800_000
-    topic.append(0, first_ms=later_ms)
+    # Millrace counts from a record's arrival, so an old timestamp alone would not expire it.
+    topic.configure(retention_ms=1)
+    topic.wait_for(EARLIEST, 2)
+    topic.configure(retention_ms=-1)
+    topic.append(0, first_ms=records.now_ms() - 1000)
     topic.offload()
     # This record is larger than `retention.bytes` below.
-    broker.produce(topic.name, records.batch(bytes(1000), base_timestamp=later_ms + 1000))
-    for case, configs, start in (("by time", {"retention_ms": 1000}, 2), ("by size", {"retention_bytes": 500}, 3)):
+    broker.produce(topic.name, records.batch(bytes(1000)))
+    for case, configs, start in (("by time", {"retention_ms": DAY_MS}, 2), ("by size", {"retention_bytes": 500}, 3)):
         topic.configure(**configs)
         topic.wait_for(EARLIEST, start)
         topic.list_offsets(case, (0,))
