@@ -34,21 +34,24 @@ def test_deleting_a_user_closes_its_connections_and_changing_a_password_does_not
             connection.close()
 
 
-def test_a_broker_without_an_authorizer_stays_out_of_a_cluster_with_acls_unless_it_is_told_to_ignore_them():
+def test_a_broker_without_an_authorizer_leaves_a_cluster_with_acls_unless_it_is_told_to_ignore_them():
     def check_stops():
         assert cluster.processes.pop(("broker", 2)).wait(60) != 0
         assert "has no authorizer" in cluster.log("broker", 2).splitlines()[-1]
 
     with SecureCluster(LISTENERS, brokers=2, authorizer=True) as cluster:
         cluster.restart_broker(2, authorizer_class_name="")
-        with cluster.admin(1) as admin:
+        with cluster.admin(2) as connected, cluster.admin(1) as admin:
 
             def create_acl():
                 return admin.call("CreateAcls", 3, creations=[acl("shop", "Read", "Topic", "orders")])["results"][0]
 
+            admin.create_topic("unreplicated", 2, replicas=1)
             assert "an ACL would stop them: 2" in create_acl()["error_message"]
-            cluster.kill("broker", 2, how=signal.SIGTERM)
+            admin.call("DeleteTopics", 5, topic_names=["unreplicated"], timeout_ms=30_000)
             assert create_acl()["error_code"] == 0
+            check_stops()
+            assert not is_served(connected)
         cluster.start("broker", 2, wait=False)
         check_stops()
         cluster.settings[2]["authorizer_class_name"] = "none"

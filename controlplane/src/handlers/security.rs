@@ -7,8 +7,11 @@ use control_api::calls::{
     AlterQuotas, AlterUsers, CreateAcls, DeleteAcls, DescribeSecurity, Handler, Outcome, Results,
     SetEndpoints,
 };
+use control_api::ids::BrokerId;
+use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::ControlError;
+use control_api::partitions::in_sync_needed;
 use control_api::security::acl::Acl;
 use control_api::security::check_endpoints;
 use control_api::security::quota::QuotaChange;
@@ -117,23 +120,35 @@ impl<B: Backend> Handler<CreateAcls> for Handlers<B> {
 }
 
 impl<B: Backend> Handlers<B> {
-    /// Fails if the first ACL would stop a running broker.
+    /// The first ACL stops the brokers that have no authorizer. Fails if that would be an outage.
     fn check_authorizers(&self) -> Result<(), ControlError> {
-        let refusing = self.0.meta(|state| {
+        let image = self.0.meta(|state| state.image().clone());
+        let (stopping, staying): (Vec<BrokerId>, Vec<BrokerId>) = {
             let sessions = self.0.state().sessions();
-            let ids = state.image().live_brokers().map(|it| it.id);
-            let ids = ids.filter(|id| sessions.refuses_acls(*id));
-            Vec::from_iter(ids.map(|id| id.to_string()))
-        });
-        if refusing.is_empty() {
+            let ids = image.live_brokers().map(|it| it.id);
+            ids.partition(|id| sessions.refuses_acls(*id))
+        };
+        if stopping.is_empty() || !(staying.is_empty() || needs_any(&image, &stopping)) {
             return Ok(());
         }
+        let ids = Vec::from_iter(stopping.iter().map(BrokerId::to_string));
         Err(ControlError::InvalidRequest(format!(
             "These brokers have no authorizer, so an ACL would stop them: {}. Set their \
              authorizer_class_name first.",
-            refusing.join(", ")
+            ids.join(", ")
         )))
     }
+}
+
+/// Whether a partition would lose its leader or its minimum ISR without these brokers.
+fn needs_any(image: &MetadataImage, brokers: &[BrokerId]) -> bool {
+    image.topics.values().any(|topic| {
+        topic.partitions.iter().any(|record| {
+            let others = record.in_sync.iter().filter(|id| !brokers.contains(id));
+            let needed = in_sync_needed(image, topic, record.replicas.len()).max(1);
+            others.count() < needed.min(record.in_sync.len())
+        })
+    })
 }
 
 impl<B: Backend> Handler<DeleteAcls> for Handlers<B> {
