@@ -337,6 +337,31 @@ def test_a_paused_backup_restores_its_last_cut_and_a_lost_partition(objects, tmp
         assert keys(cluster, "rescued") == [list(range(10))]
 
 
+def test_the_dry_run_checks_lost_copies_and_does_not_wait_for_a_snapshot_to_see_a_pause(objects, tmp_path):
+    with BackupSite(tmp_path / "cluster", 9092, 1, {"tiered_store": objects}, tiered_snapshot_interval="1h") as cluster:
+        cluster.start_with_backup()
+        cluster.create_topic("events", 1, [])
+        cluster.produce("events", range(10))
+        cluster.wait_for_backup()
+        cluster.kill("broker", 1)
+        content_by_path = {path: path.read_bytes() for path in objects.glob("*/backup/*.records")}
+        forget_memory(cluster.data / "broker-1")
+        shutil.rmtree(cluster.data / "broker-1")
+        cluster.start("broker")
+        cluster.produce("events", range(20, 25))
+        cluster.wait_for_backup()
+        wait_until(lambda: "lost copies" in cluster.status(), "the lost copy", every=0.25)
+        for path in content_by_path:
+            path.write_bytes(b"")
+        assert cluster.dry_run()[0] == 1
+        for path, content in content_by_path.items():
+            path.write_bytes(content)
+        assert cluster.dry_run()[0] == 0
+
+        cluster.configure("backup.interval.ms=0")
+        wait_until(lambda: cluster.dry_run()[0] == 1, "the pause to reach the store", every=0.5)
+
+
 def test_uploads_to_a_copy_of_the_store_do_not_count(objects, tmp_path):
     with BackupSite(tmp_path / "cluster", 9092, 3, {"tiered_store": objects}, tiered_delete_delay="10m") as cluster:
         cluster.start_with_backup()

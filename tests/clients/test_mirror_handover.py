@@ -266,6 +266,18 @@ def test_a_rollback_keeps_deletions_and_leaves_no_acknowledged_record_behind(sou
     fill(here, "orders", b"again")
 
 
+def test_a_rollback_is_refused_after_the_promoted_topic_has_lost_its_records(source, here):
+    mirror(here, source, "orders")
+    here.do("mirror promote main")
+    here.stop("broker", 1)
+    shutil.rmtree(here.data / "broker-1")
+    here.start_all()
+    # The log first ends before the cut, and then after it.
+    for _ in range(2):
+        fill(here, "orders", b"new", count=6)
+        assert "has lost records here" in here.refusal(f"mirror rollback --source {source.addresses} --topic orders --yes")
+
+
 def test_saved_records_replay_as_they_were(source, here):
     mirror(here, source, "orders")
     here.do("mirror promote main --force --yes")

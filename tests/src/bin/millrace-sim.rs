@@ -21,7 +21,8 @@ const USAGE: &str = "usage: scripts/sim [--seed S | --seeds A..B] [--steps N=20 
   --factor  replication factor, up to 3
   --faults  optional fault kinds to draw from: all, none, or a list such as restore,bit-flip of retention, recycling,
             delete-records, unclean-election, restore, bit-flip, missing-file, hung-disk, full-disk, silent-connection, journal,
-            compaction, transactions, balancing, tiering, shares, mirror, incident, shard-moves, small-budgets and backup
+            compaction, transactions, balancing, tiering, shares, mirror, incident, shard-moves, small-budgets, backup,
+            wrong-clock and vanishing-directory
   --always  kinds that every seed has, beside those that it draws
   --keep-going  runs the remaining seeds after one has failed
   --twice   runs each seed a second time and fails if anything differs
