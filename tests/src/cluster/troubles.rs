@@ -187,7 +187,11 @@ impl Troubles {
                 self.last(cluster, ms, Lasting::Partial(fault));
                 cluster.pass(ms / 2);
             }
-            Kind::WrongClock => self.jump_clock(cluster),
+            Kind::WrongClock => {
+                self.jump_clock(cluster);
+                // Retention must run while the clock is wrong.
+                scenarios::idle(cluster, work, LONG_MS);
+            }
             Kind::VanishingDirectory if may_lose && cluster.is_in_service(broker) => {
                 // A broker that is paused, or whose disk hangs, notices nothing.
                 self.end_all(cluster);

@@ -223,6 +223,10 @@ fn draw_configs(
     if kinds.has(Kind::Retention) && name.starts_with(UNIQUE_PREFIX) {
         configs.push(match customer.draw(2) {
             0 => ("retention.bytes", one_of(["1", "10000", "50000"])),
+            // An early deletion shows only if the records are still young when they are checked.
+            _ if kinds.has(Kind::WrongClock) => {
+                ("retention.ms", one_of(["3000", "300000", "600000"]))
+            }
             _ => ("retention.ms", one_of(["500", "3000", "10000"])),
         });
     }
