@@ -286,7 +286,8 @@ def test_only_a_backup_that_restores_its_records_passes_the_dry_run(objects, tmp
         assert (status, report["recovery_point"]) == (1, None), report
         cluster.configure("backup.interval.ms=1000")
         cluster.wait_for_backup()
-        assert cluster.dry_run()[0] == 0
+        status, report = cluster.dry_run()
+        assert status == 0 and isinstance(report["recovery_point"], str)
         cluster.kill_all()
 
         segment = min(objects.glob("*/0*/*.data"))
