@@ -152,7 +152,7 @@ impl<I: Io> Followed<I> {
             .partition
             .log()
             .producer_table()
-            .producer_snapshot(log_start);
+            .snapshot_of_empty_log();
         self.done(
             self.partition
                 .follower()

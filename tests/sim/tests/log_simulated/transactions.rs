@@ -407,6 +407,38 @@ fn a_follower_that_starts_at_the_log_start_knows_what_its_leader_knows() {
     });
 }
 
+#[test]
+fn a_follower_that_starts_twice_keeps_a_producer_whose_marker_is_still_to_come() {
+    let (simulation, mut model) = (simulation(1), Model::default());
+    let (io, other) = (simulation.boot(HOST), simulation.boot("follower"));
+    let start = Offset(1);
+    let leading = async {
+        let leader = Replica::open(&io, durable()).await;
+        let log = &leader.log;
+        model.append(log, model.data(0), 10).await;
+        model.append(log, model.marker(0, true), 0).await;
+        leader.commit(Offset(2)).await;
+        log.retention().delete_before(start).await.unwrap();
+        // The leader forgets what a committed marker has ended once a later one arrives.
+        model.append(log, model.marker(2, true), 0).await;
+        let snapshot = log.producer_table().producer_snapshot(start);
+        (snapshot, stored(log).await)
+    };
+    let (snapshot, batches) = io.run(leading).unwrap();
+    let following = async {
+        let log = Replica::open(&other, durable()).await.log;
+        let begun = log.truncation().begin_with_producers(start, &snapshot);
+        begun.await.unwrap();
+        // A follower does this if the leader's log starts inside a batch.
+        let snapshot = log.producer_table().snapshot_of_empty_log();
+        let begun = log.truncation().begin_with_producers(start, &snapshot);
+        begun.await.unwrap();
+        follow(&log, &batches).await.unwrap();
+        model.append(&log, model.data(0), 10).await;
+    };
+    other.run(following).unwrap();
+}
+
 fn abort_files(simulation: &Simulation) -> Vec<PathBuf> {
     let mut paths = simulation.paths(HOST);
     paths.retain(|path| path.extension().is_some_and(|it| it == "aborts"));

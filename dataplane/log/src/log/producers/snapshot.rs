@@ -40,7 +40,7 @@ impl Producers {
 
     /// As [`Producers::transactional_before`], with the idempotent producers too. In a tiered log their earlier batches can still be
     /// read, so a retry of one must be recognized.
-    fn all_before(&self, offset: Offset) -> Producers {
+    pub(crate) fn all_before(&self, offset: Offset) -> Producers {
         Producers {
             transactions: self.transactions.before(offset),
             ..self.sequences_before(offset)

@@ -136,15 +136,27 @@ impl<I: Io> ProducerTable<'_, I> {
     /// log adds the idempotent ones. Empty if there is nothing.
     pub fn producer_snapshot(&self, offset: Offset) -> Vec<u8> {
         let producers = (self.producers.borrow()).before(offset, self.state.config.get().is_tiered);
-        if producers == Default::default() {
-            return Vec::new();
-        }
-        Checkpoint {
-            producers,
-            ..Checkpoint::of_start(offset, offset)
-        }
-        .encode()
+        encode_snapshot(producers, offset)
     }
+
+    /// The whole state of an empty log, so that it can start at another offset. A snapshot may have
+    /// given it a producer's batches without the marker that shows the producer to be transactional.
+    pub fn snapshot_of_empty_log(&self) -> Vec<u8> {
+        let start = self.state.progress.log_start();
+        debug_assert_eq!(start, self.state.progress.log_end());
+        encode_snapshot(self.producers.borrow().all_before(start), start)
+    }
+}
+
+fn encode_snapshot(producers: Producers, offset: Offset) -> Vec<u8> {
+    if producers == Producers::default() {
+        return Vec::new();
+    }
+    Checkpoint {
+        producers,
+        ..Checkpoint::of_start(offset, offset)
+    }
+    .encode()
 }
 
 /// Shrinks a queue that uses less than a quarter of its memory.
