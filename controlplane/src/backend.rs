@@ -91,6 +91,12 @@ impl Backend for Arc<Node> {
         }
     }
 
+    fn round_trips(&self) -> BTreeMap<u64, Duration> {
+        let measured = self.meta.connections.round_trips().into_iter();
+        let by_node = measured.map(|(member, time)| (node_of(member), time));
+        by_node.collect()
+    }
+
     async fn init_quorum(&self) -> Result<QuorumProgress, ControlError> {
         formation::init(self).await
     }

@@ -70,7 +70,7 @@ impl Default for NodeOptions {
 pub struct Times {
     /// How often a leader tells its followers that it lives.
     pub heartbeat: Duration,
-    /// A follower that has heard of no leader for this up to twice as long asks for votes.
+    /// The election timeout on a fast network with fast disks: see `raft/timeouts.rs`.
     pub election: Duration,
     /// A broker that is silent for so long is taken for dead.
     pub session: Duration,
@@ -100,11 +100,6 @@ impl Times {
             election: election_ms.map_or(election, Duration::from_millis),
             session,
         }
-    }
-
-    /// The lower bound of the randomized election timeout.
-    pub(crate) fn election_min(self) -> Duration {
-        self.election * 3 / 4
     }
 
     /// An error is one clear line for the operator.

@@ -5,6 +5,7 @@
 
 use crate::command::RegisteredBroker;
 use crate::node::Node;
+use control_api::latency::LATENCY_MAX;
 use control_api::resolver::resolve;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
@@ -12,7 +13,6 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-const CONNECT_TIME_MAX: Duration = Duration::from_millis(200);
 /// The kernel takes some time to close everything that a process had.
 const PAUSES_MS: [u64; 6] = [0, 10, 20, 50, 100, 200];
 
@@ -51,6 +51,6 @@ pub(crate) async fn look(node: &Node, broker: RegisteredBroker, machine: IpAddr)
 }
 
 async fn is_refused(address: SocketAddr) -> bool {
-    let connected = timeout(CONNECT_TIME_MAX, TcpStream::connect(address)).await;
+    let connected = timeout(LATENCY_MAX, TcpStream::connect(address)).await;
     matches!(connected, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
 }

@@ -8,35 +8,41 @@ use crate::identity::Identity;
 use crate::limits::{ENTRIES_PER_BATCH_MAX, QUORUM_TIME_MAX};
 use crate::member::{disk_of, disk_text, node_of};
 use crate::raft::addresses::Addresses;
+use crate::raft::connections::Connections;
 use crate::raft::log::LogStore;
 use crate::raft::machine::{Applier, Machine, Shared};
 use crate::raft::memory::Memory;
 use crate::raft::network::Network;
 use crate::raft::reserve::Reserve;
 use crate::raft::snapshot::SnapshotStore;
+use crate::raft::timeouts::Timeouts;
 use crate::raft::wire::{WireIntroduction, WireLogId};
 use crate::raft::{Proposal, Raft, TypeConfig, group_name};
 use anyhow::Context;
 use control_api::calls::{Barrier, DescribeQuorum};
 use control_api::client::ControlClient;
+use control_api::latency::Latency;
 use control_api::level::{Level, Levels};
 use control_api::message::{ControlError, QuorumMember, QuorumStatus, RaftGroupStatus, Response};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::error::ForwardToLeader;
-use openraft::{Instant, RaftMetrics, ReadPolicy, ServerState, SnapshotPolicy};
+use openraft::{Instant as _, RaftMetrics, ReadPolicy, ServerState, SnapshotPolicy};
 use prometheus::{Histogram, HistogramOpts};
 use std::collections::{BTreeSet, HashMap};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, timeout};
 
 /// A leader that no majority has answered for so long may have been replaced.
 const QUORUM_SILENCE_MAX: Duration = Duration::from_millis(1_000);
 /// How long a quorum may take to answer a node that wants to know whether it is there.
 const QUORUM_PROBE_TIME_MAX: Duration = Duration::from_millis(500);
+/// How long a heartbeat may wait for its response, beside the election timeout.
+const HEARTBEAT_TIME_MAX: Duration = Duration::from_secs(3);
 /// How long sending a snapshot may take.
 const SNAPSHOT_TIME_MAX_MS: u64 = 60_000;
 
@@ -46,7 +52,14 @@ pub struct Group<M: Machine> {
     pub shared: Arc<Shared<M>>,
     pub times: Times,
     pub(crate) memory: Memory,
-    pub(crate) addresses: Arc<Addresses>,
+    pub(crate) connections: Arc<Connections>,
+    pub(crate) started: Instant,
+    election_timeout: Duration,
+    flushes: Latency,
+    /// When this node last asked for votes, granted a pre-vote or entered a term.
+    last_election: watch::Sender<Option<Instant>>,
+    /// The term in which this node has given up leading, or 0.
+    resigned_term: AtomicU64,
     peers: Peers,
     /// For the one snapshot that may be on its way here.
     pub installing: Semaphore,
@@ -153,10 +166,11 @@ impl<M: Machine> Group<M> {
         } = files;
         let shared = applier.shared();
         let addresses = Arc::new(Addresses::new(config.peers.0.clone()));
+        let connections = Arc::new(Connections::new(id, identity.clone(), addresses));
+        let flushes = log.flushes.clone();
         let network = Network {
             group: id,
-            identity: identity.clone(),
-            addresses: addresses.clone(),
+            connections: connections.clone(),
             acknowledged: HashMap::new(),
         };
         let raft_config = Arc::new(raft_config(group_name(id), config).validate()?);
@@ -169,7 +183,12 @@ impl<M: Machine> Group<M> {
             shared,
             times,
             memory,
-            addresses,
+            connections,
+            started: Instant::now(),
+            election_timeout: config.times.election,
+            flushes,
+            last_election: watch::Sender::new(None),
+            resigned_term: AtomicU64::new(0),
             peers: config.peers.clone(),
             installing: Semaphore::new(1),
         })
@@ -180,12 +199,12 @@ impl<M: Machine> Group<M> {
         let level = self.shared.read(M::feature_level).max(Level::FIRST);
         let bytes = proposed(command, level)?;
         self.refuse_without_majority()?;
-        let started = tokio::time::Instant::now();
+        let started = Instant::now();
         // The log's cache counts only the length, so the spare capacity must go.
         let write = self
             .raft
             .client_write(Proposal(bytes.into_boxed_slice().into()));
-        match timeout(QUORUM_TIME_MAX, write).await {
+        match timeout(self.deadline(QUORUM_TIME_MAX), write).await {
             Ok(Ok(written)) => {
                 self.times.proposal.observe(started.elapsed().as_secs_f64());
                 Ok(written.data.0)
@@ -199,7 +218,7 @@ impl<M: Machine> Group<M> {
     pub async fn read_barrier(&self) -> Result<(), ControlError> {
         self.refuse_without_majority()?;
         let barrier = self.raft.ensure_linearizable(ReadPolicy::ReadIndex);
-        match timeout(QUORUM_TIME_MAX, barrier).await {
+        match timeout(self.deadline(QUORUM_TIME_MAX), barrier).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(refusal(error.forward_to_leader())),
             Err(_) => Err(ControlError::Unavailable),
@@ -208,12 +227,13 @@ impl<M: Machine> Group<M> {
 
     /// Whether a majority answered the group's leader just now; this node asks it where it does not lead itself.
     pub async fn has_quorum(&self, leader: &ControlClient) -> bool {
+        let deadline = self.deadline(QUORUM_PROBE_TIME_MAX);
         if self.led_term().is_some() {
-            let barrier = timeout(QUORUM_PROBE_TIME_MAX, self.read_barrier());
+            let barrier = timeout(deadline, self.read_barrier());
             return matches!(barrier.await, Ok(Ok(())));
         }
         let read = Barrier { group: self.id };
-        leader.call(read, QUORUM_PROBE_TIME_MAX).await.is_ok()
+        leader.call(read, deadline).await.is_ok()
     }
 
     /// Whether this node applies, within a moment, everything that the group's leader has committed by now.
@@ -234,7 +254,7 @@ impl<M: Machine> Group<M> {
         if voters.any(|voter| voter.node == node_of(own) && voter.disk != disk_of(own)) {
             return false;
         }
-        let wait = self.raft.wait(Some(QUORUM_PROBE_TIME_MAX));
+        let wait = self.raft.wait(Some(self.deadline(QUORUM_PROBE_TIME_MAX)));
         let applied = wait.applied_index_at_least(Some(quorum.committed_index), "in-sync probe");
         applied.await.is_ok()
     }
@@ -249,14 +269,66 @@ impl<M: Machine> Group<M> {
             .map(|id| id.committed_leader_id().term);
         let leads = metrics.state == ServerState::Leader
             && applied_term == Some(metrics.current_term)
-            && has_majority(&metrics);
+            && self.has_majority(&metrics);
         leads.then_some(metrics.current_term)
     }
 
     /// Whether this node leads and a majority has answered it of late.
     pub fn leads_majority(&self) -> bool {
         let metrics = self.metrics();
-        metrics.state == ServerState::Leader && has_majority(&metrics)
+        metrics.state == ServerState::Leader && self.has_majority(&metrics)
+    }
+
+    /// Whether this node leads a majority, or has heard its leader within the lease.
+    pub(crate) fn has_live_leader(&self) -> bool {
+        let metrics = self.metrics();
+        if metrics.state == ServerState::Leader {
+            return self.has_majority(&metrics);
+        }
+        let lease = self.timeouts(metrics.current_leader).lease();
+        let heard = self.memory.last_append_since(metrics.current_term);
+        heard.is_some_and(|at| at.elapsed() < lease)
+    }
+
+    /// A leader without a majority refuses every request, and votes for a successor.
+    fn has_majority(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
+        let is_alone = metrics.membership_config.voter_ids().count() == 1;
+        let has_resigned = self.resigned_term.load(Ordering::Relaxed) == metrics.current_term;
+        let acked = metrics.last_quorum_acked.as_ref();
+        let silence = acked.map_or(Duration::ZERO, |acked| acked.elapsed());
+        // The first comparison spares each request the locks of the second.
+        let is_heard = silence < QUORUM_SILENCE_MAX || silence < self.deadline(QUORUM_SILENCE_MAX);
+        is_alone || is_heard && !has_resigned
+    }
+
+    /// For the rest of `term`, this node acts like a leader without a majority.
+    pub(crate) fn resign(&self, term: u64) {
+        self.resigned_term.store(term, Ordering::Relaxed);
+    }
+
+    pub(crate) fn timeouts(&self, leader: Option<u64>) -> Timeouts {
+        let response_time = |leader| self.connections.response_time(leader);
+        Timeouts {
+            election: self.election_timeout,
+            leader_round_trip: leader.map_or(Duration::ZERO, response_time),
+            round_trip: self.connections.slowest_response_time(),
+            flush: self.flushes.high(),
+        }
+    }
+
+    /// How long something that needs a majority may take here, if it may take `nearby` on a fast
+    /// network with fast disks.
+    pub(crate) fn deadline(&self, nearby: Duration) -> Duration {
+        nearby + self.timeouts(None).commit_allowance()
+    }
+
+    /// Delays this node's next election by the time that one takes.
+    pub(crate) fn note_election(&self) {
+        self.last_election.send_replace(Some(Instant::now()));
+    }
+
+    pub(crate) fn last_election(&self) -> Option<Instant> {
+        *self.last_election.borrow()
     }
 
     /// `Err` names the leader, as far as it is known here.
@@ -301,7 +373,7 @@ impl<M: Machine> Group<M> {
             last_log_index: metrics.last_log_index.unwrap_or(0),
             applied_index: metrics.last_applied.as_ref().map_or(0, |id| id.index),
             follower_lag: follower_lag(&metrics),
-            has_majority: metrics.state == ServerState::Leader && has_majority(&metrics),
+            has_majority: metrics.state == ServerState::Leader && self.has_majority(&metrics),
             voters: voters(&metrics),
             snapshot_index: metrics.snapshot.as_ref().map_or(0, |id| id.index),
             snapshot_age_ms: taken.map(|taken| wall_clock_ms().saturating_sub(taken)),
@@ -339,7 +411,7 @@ impl<M: Machine> Group<M> {
     fn refuse_without_majority(&self) -> Result<(), ControlError> {
         let watch = self.raft.metrics();
         let metrics = watch.borrow_watched();
-        match metrics.state == ServerState::Leader && !has_majority(&metrics) {
+        match metrics.state == ServerState::Leader && !self.has_majority(&metrics) {
             true => Err(ControlError::Unavailable),
             false => Ok(()),
         }
@@ -387,12 +459,6 @@ fn voters(metrics: &RaftMetrics<TypeConfig>) -> Vec<(u64, String)> {
     known.collect()
 }
 
-fn has_majority(metrics: &RaftMetrics<TypeConfig>) -> bool {
-    let alone = metrics.membership_config.voter_ids().count() == 1;
-    let acked = metrics.last_quorum_acked.as_ref();
-    alone || acked.is_none_or(|acked| acked.elapsed() < QUORUM_SILENCE_MAX)
-}
-
 /// Either another node leads, or the group cannot work now.
 fn refusal(forward: Option<&ForwardToLeader<TypeConfig>>) -> ControlError {
     match forward {
@@ -408,14 +474,15 @@ fn ms(time: Duration) -> u64 {
 }
 
 fn raft_config(name: &str, config: &NodeConfig) -> openraft::Config {
+    let deadline = HEARTBEAT_TIME_MAX + config.times.election;
     openraft::Config {
         cluster_name: name.to_owned(),
-        heartbeat_interval: ms(config.times.heartbeat),
-        // For the longer of the two every follower believes in a leader that it heard, and asks for votes after another time between
-        // them: after one and three quarters to twice the setting in all. The shorter is also how long an answer to that may take.
-        election_timeout_min: ms(config.times.election_min()),
-        election_timeout_max: ms(config.times.election),
-        enable_pre_vote: Some(true),
+        // `raft_timers.rs` has the timers. To openraft these three are then only deadlines: for a
+        // heartbeat, for a vote, and for a leader to have heard a majority before a write.
+        enable_tick: false,
+        heartbeat_interval: ms(deadline),
+        election_timeout_min: ms(deadline * 2),
+        election_timeout_max: ms(deadline * 3),
         max_payload_entries: ENTRIES_PER_BATCH_MAX as u64,
         // The node asks for snapshots itself, by bytes of log: a count says little about their cost.
         snapshot_policy: SnapshotPolicy::Never,

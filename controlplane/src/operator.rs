@@ -22,6 +22,7 @@ mod polling;
 mod quorum;
 mod recovery;
 mod reset_target;
+mod round_trips;
 mod security;
 mod status;
 mod storage_health;

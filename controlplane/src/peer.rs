@@ -14,7 +14,7 @@ use crate::raft::wire::{
     Message, Sender, WireAppend, WireAppended, WireSnapshotStart, WireTransfer, WireVote,
     WireVoteAnswer, WireVoteRequest,
 };
-use crate::raft::{Raft, Snapshot, SnapshotMeta};
+use crate::raft::{Raft, Snapshot, SnapshotMeta, votes};
 use bytes::Bytes;
 use control_api::codec::Format;
 use control_api::frame::{Frame, FrameError};
@@ -44,7 +44,9 @@ pub(crate) async fn answer<M: Machine>(
         KIND_APPEND => {
             let request: WireAppend = checked(frame.body(KIND_APPEND)?, sender())?;
             to.memory.stand_by(&request)?;
-            let answer = match raft.append_entries(request.try_into()?).await {
+            let term = request.term();
+            let appending = raft.append_entries(request.try_into()?);
+            let answer = match to.memory.while_responding(term, appending).await {
                 Ok(response) => WireAppended::from(response),
                 Err(_) => WireAppended::Failed,
             };
@@ -53,8 +55,8 @@ pub(crate) async fn answer<M: Machine>(
         KIND_VOTE | KIND_PRE_VOTE => {
             let request: WireVoteRequest = checked(frame.body(frame.kind)?, sender())?;
             let answer = match frame.kind {
-                KIND_VOTE => raft.vote(request.into()).await,
-                _ => raft.pre_vote(request.into()).await,
+                KIND_VOTE => votes::vote(to, request.into()).await,
+                _ => votes::pre_vote(to, request.into()).await,
             };
             let answer = WireVoteAnswer::from(answer.map_err(io::Error::other)?);
             send(&mut link, group, &answer).await?;
@@ -156,8 +158,7 @@ async fn install<M: Machine>(
     // Grows with what arrives, not with what was announced.
     let mut bytes = Vec::new();
     while bytes.len() < total {
-        let part = timeout(PEER_TIME_MAX, link.reader.next()).await;
-        let part = part.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+        let part = link.reader.next_unless_stalled(PEER_TIME_MAX).await?;
         if part.kind != KIND_SNAPSHOT_PART
             || part.body.is_empty()
             || bytes.len() + part.body.len() > total

@@ -109,7 +109,7 @@ async fn members<M: Machine>(group: &Group<M>) -> Members {
             .clone()
             .filter(|member| silence(&metrics, *member).is_some_and(|silence| silence < time))
             .collect();
-        if heard.len() < addresses.len() && time < ANSWER_TIME_MAX {
+        if heard.len() < addresses.len() && time < group.deadline(ANSWER_TIME_MAX) {
             sleep(ANSWER_LOOK).await;
             continue;
         }
@@ -177,7 +177,7 @@ async fn commit<M: Machine>(
     change: ChangeMembers<u64, BasicNode>,
 ) -> Result<(), ControlError> {
     let changing = group.raft.change_membership(change.clone(), false);
-    match timeout(CHANGE_TIME_MAX, changing).await {
+    match timeout(group.deadline(CHANGE_TIME_MAX), changing).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error)) => {
             warn!(group = group_name(group.id), %change, %error, "quorum membership change failed");

@@ -1,74 +1,128 @@
-//! Runs openraft's tick only while an election may be due.
+//! Sends a leader's heartbeats and starts a follower's elections.
 //!
-//! openraft ticks five times per heartbeat interval in every group on every node, and each tick is a full pass of its event loop. A tick
-//! only sends a leader's heartbeats and checks a follower's election timeout. So a leader sends heartbeats from a timer here, and a follower
-//! ticks only after its leader has gone silent. openraft still decides when to start an election.
+//! openraft's own timers are off. Their timeouts cannot follow the network and the disks, and their
+//! tick would be most of an idle controller's work.
 
-use crate::config::Times;
 use crate::group::Group;
 use crate::node::Node;
+use crate::raft::TypeConfig;
 use crate::raft::machine::Machine;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::error::Fatal;
+use openraft::metrics::RaftServerMetrics;
+use openraft::raft::TransferLeaderRequest;
+use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
-use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, sleep_until};
+use std::time::Duration;
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
+
+/// No member has this id.
+const NO_MEMBER: u64 = 0;
+
+type Server = RaftServerMetrics<TypeConfig>;
+type Stopped = Result<Infallible, Fatal<TypeConfig>>;
 
 pub(crate) async fn run(node: Arc<Node>) {
     // With a common origin, one wake-up sends the heartbeats of both groups.
-    let (times, origin) = (node.config.times, Instant::now());
+    let origin = Instant::now();
+    let heartbeat = node.config.times.heartbeat;
     tokio::join!(
-        run_group(&node.meta, times, origin),
-        run_group(&node.offsets, times, origin)
+        run_group(&node.meta, heartbeat, origin),
+        run_group(&node.offsets, heartbeat, origin)
     );
 }
 
 /// Returns when the group has stopped.
-async fn run_group<M: Machine>(group: &Group<M>, times: Times, origin: Instant) {
+async fn run_group<M: Machine>(group: &Group<M>, heartbeat: Duration, origin: Instant) {
     let mut metrics = group.raft.server_metrics();
+    let mut term = metrics.borrow_watched().vote.leader_id.term;
+    // The terms that have begun since the last leader.
+    let mut elections: u32 = 0;
     loop {
         let server = metrics.borrow_watched().clone();
+        let is_new_term = std::mem::replace(&mut term, server.vote.leader_id.term) != term;
+        if server.current_leader.is_some() {
+            elections = 0;
+        } else if is_new_term {
+            elections = elections.saturating_add(1);
+        }
+        if is_new_term {
+            group.note_election();
+        }
         let timers = async {
-            if server.state != ServerState::Leader {
-                return tick_while_silent(group, server.vote.leader_id.term, times).await;
+            match server.state {
+                ServerState::Leader => send_heartbeats(group, &server, heartbeat, origin).await,
+                _ => start_elections(group, &server, elections.saturating_sub(1)).await,
             }
-            group.raft.runtime_config().tick(false);
-            let mut members = server.membership_config.membership().nodes();
-            if members.any(|(member, _)| *member != server.id) {
-                send_heartbeats(group, times, origin).await;
-            }
-            std::future::pending().await
         };
         tokio::select! {
-            () = timers => {}
+            biased;
             changed = metrics.changed() => if changed.is_err() {
                 return;
-            }
+            },
+            _ = timers => return,
         }
     }
 }
 
-/// Returns when the group has stopped.
-async fn send_heartbeats<M: Machine>(group: &Group<M>, times: Times, origin: Instant) {
-    let mut interval = interval_at(origin, times.heartbeat);
+/// A member gets its next heartbeat only after its response to the last. So a leader that hears no
+/// majority also falls silent, and the others can elect.
+async fn send_heartbeats<M: Machine>(
+    group: &Group<M>,
+    server: &Server,
+    heartbeat: Duration,
+    origin: Instant,
+) -> Stopped {
+    let mut members = server.membership_config.membership().nodes();
+    if members.all(|(member, _)| *member == server.id) {
+        return pending().await;
+    }
+    let mut interval = interval_at(origin, heartbeat);
     interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
         interval.tick().await;
-        if group.raft.trigger().heartbeat().await.is_err() {
-            return;
+        group.raft.trigger().heartbeat().await?;
+    }
+}
+
+async fn start_elections<M: Machine>(group: &Group<M>, server: &Server, failures: u32) -> Stopped {
+    let voters = Vec::from_iter(server.membership_config.voter_ids());
+    let leader = server.current_leader;
+    let before = |voter: &&u64| **voter < server.id && Some(**voter) != leader;
+    let rank = voters.iter().filter(before).count() as u32;
+    if voters == [server.id] && group.last_election().is_none() {
+        campaign(group).await?;
+    }
+    loop {
+        let jitter: f64 = rand::random_range(1.0..1.5);
+        let due = || {
+            let timeouts = group.timeouts(leader);
+            let heard = group.memory.last_append_since(server.vote.leader_id.term);
+            let silent = heard.unwrap_or(group.started) + timeouts.silence(rank);
+            let round = timeouts.election_round(failures).mul_f64(jitter);
+            group
+                .last_election()
+                .map_or(silent, |at| silent.max(at + round))
+        };
+        sleep_until(due()).await;
+        if due() > Instant::now() {
+            continue;
+        }
+        // Waits for a vote that is being flushed, which starts a term and measures the disk.
+        group.raft.with_raft_state(|_| ()).await?;
+        if due() <= Instant::now() {
+            campaign(group).await?;
         }
     }
 }
 
-async fn tick_while_silent<M: Machine>(group: &Group<M>, term: u64, times: Times) {
-    loop {
-        // openraft starts no election before this deadline, even after a leadership transfer has cancelled the leader's lease.
-        let heard = group.memory.last_append_since(term);
-        let deadline = heard.map(|heard| heard + times.election_min());
-        let deadline = deadline.filter(|deadline| *deadline > Instant::now());
-        group.raft.runtime_config().tick(deadline.is_none());
-        match deadline {
-            Some(deadline) => sleep_until(deadline).await,
-            None => sleep(times.heartbeat).await,
-        }
-    }
+/// Asks for pre-votes, and then for votes. openraft ignores this on a learner.
+async fn campaign<M: Machine>(group: &Group<M>) -> Result<(), Fatal<TypeConfig>> {
+    group.note_election();
+    // A transfer to nobody only ends openraft's lease, during which it would start no election.
+    let transfer = TransferLeaderRequest::new(group.metrics().vote, NO_MEMBER, None);
+    let _ = group.raft.handle_transfer_leader(transfer).await?;
+    group.raft.trigger().elect(true).await
 }

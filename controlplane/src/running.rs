@@ -135,6 +135,8 @@ impl RunningNode {
         // Both are on their way out; a task of theirs that failed has nothing left to lose.
         let _ = self.node.meta.raft.shutdown().await;
         let _ = self.node.offsets.raft.shutdown().await;
+        self.node.meta.connections.close();
+        self.node.offsets.connections.close();
         info!(id = self.node.config.id, "controller stopped");
     }
 }

@@ -7,6 +7,7 @@
 use crate::command::{MetaCommand, RegisteredBroker};
 use control_api::ids::{BrokerEpoch, BrokerId, Incarnation};
 use control_api::image::MetadataImage;
+use control_api::latency::LATENCY_MAX;
 use control_api::message::{BROKER_HEARTBEAT, BrokerHeartbeat, BrokerRegistration, ControlError};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,6 +19,9 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(100);
 const SILENT_CLUSTER_SESSIONS_MAX: u32 = 30;
 /// Heartbeats are relayed for a moment after each controller failure, which is not reported.
 const RELAYED_TIME_MIN: Duration = Duration::from_secs(3);
+/// A session is longer by this many of the broker's round trips, which covers a heartbeat whose
+/// packet is lost twice.
+const SESSION_ROUND_TRIPS: u32 = 4;
 
 #[derive(Clone)]
 pub struct Sessions {
@@ -33,6 +37,8 @@ pub struct Sessions {
     last_registration: Option<Duration>,
     /// Since when another controller relays each broker's heartbeats.
     relayed_since: BTreeMap<BrokerId, Duration>,
+    /// What each broker last reported.
+    round_trips: BTreeMap<BrokerId, Duration>,
 }
 
 #[derive(Clone, Copy)]
@@ -57,6 +63,7 @@ impl Sessions {
             grace_end: Duration::ZERO,
             last_registration: None,
             relayed_since: BTreeMap::new(),
+            round_trips: BTreeMap::new(),
         }
     }
 
@@ -99,6 +106,10 @@ impl Sessions {
             return Err(ControlError::StaleBrokerEpoch);
         }
         self.renew(beat.id, beat.epoch, record.incarnation, now);
+        if beat.round_trip_micros > 0 {
+            let round_trip = Duration::from_micros(beat.round_trip_micros.into());
+            (self.round_trips).insert(beat.id, round_trip.min(LATENCY_MAX));
+        }
         if let Some(session) = self.sessions.get_mut(&beat.id) {
             session.metadata_index = beat.metadata_index;
             session.refuses_acls = beat.refuses_acls;
@@ -195,6 +206,24 @@ impl Sessions {
 
     pub fn end(&mut self, id: BrokerId) {
         self.sessions.remove(&id);
+        self.round_trips.remove(&id);
+    }
+
+    /// Of the brokers that are heard from.
+    pub(crate) fn round_trips(&self, now: Duration) -> Vec<(BrokerId, Duration)> {
+        let is_live = |id: BrokerId| {
+            let session = self.sessions.get(&id);
+            session.is_some_and(|session| now < self.expiry(id, session))
+        };
+        let reported = self.round_trips.iter().map(|(id, time)| (*id, *time));
+        reported.filter(|(id, _)| is_live(*id)).collect()
+    }
+
+    /// A broker that has not reported its round trip is assumed to be as far as the farthest.
+    fn expiry(&self, id: BrokerId, session: &BrokerSession) -> Duration {
+        let reported = self.round_trips.get(&id);
+        let round_trip = reported.or_else(|| self.round_trips.values().max());
+        session.last + self.limit + round_trip.copied().unwrap_or_default() * SESSION_ROUND_TRIPS
     }
 
     /// Whether another process than this one holds a live session under the id.
@@ -223,7 +252,7 @@ impl Sessions {
             let session = self.sessions.get(&broker.id);
             let current = session.filter(|session| session.epoch == broker.epoch);
             current.is_none_or(|session| {
-                session.is_deaf || !is_deferred && now >= session.last + self.limit
+                session.is_deaf || !is_deferred && now >= self.expiry(broker.id, session)
             })
         });
         dead.map(|broker| RegisteredBroker {
@@ -236,10 +265,8 @@ impl Sessions {
     /// Brokers that fail together sent their last heartbeats at different times. The first waits
     /// for the others, so that they are fenced together and all remain holders.
     fn awaits_other_expiries(&self, image: &MetadataImage, now: Duration) -> bool {
-        let sessions = image
-            .live_brokers()
-            .filter_map(|it| self.sessions.get(&it.id));
-        let expiries = Vec::from_iter(sessions.map(|it| it.last + self.limit));
+        let expiry = |id| Some(self.expiry(id, self.sessions.get(&id)?));
+        let expiries = Vec::from_iter(image.live_brokers().filter_map(|it| expiry(it.id)));
         let spread = (2 * BROKER_HEARTBEAT).min(self.limit / 3);
         let latest = expiries.iter().min().map_or(now, |first| *first + spread);
         expiries
@@ -282,7 +309,7 @@ impl Sessions {
 
     /// When to call [`Self::dead`] next: as the first session expires, and often enough to detect a pause of this process.
     pub fn next_check(&self, now: Duration) -> Duration {
-        let expiries = self.sessions.values().map(|one| one.last + self.limit);
+        let expiries = self.sessions.iter().map(|(id, one)| self.expiry(*id, one));
         let ahead = expiries.filter(|expiry| *expiry > now);
         ahead.fold(now + CHECK_INTERVAL_MAX, Duration::min)
     }
@@ -366,6 +393,30 @@ mod tests {
             now += LOOKS_APART_MAX / 5;
         }
         sessions.dead(&image(), to)
+    }
+
+    #[test]
+    fn a_distant_broker_has_four_round_trips_more_also_under_the_next_leader() {
+        let round_trip = Duration::from_millis(150);
+        let heartbeat = BrokerHeartbeat {
+            id: ID,
+            epoch: EPOCH,
+            metadata_index: 0,
+            wants_shutdown: false,
+            goodbye: false,
+            clock_ms: None,
+            refuses_acls: false,
+            round_trip_micros: 150_000,
+        };
+        let mut sessions = Sessions::new(LIMIT);
+        sessions.beat(&heartbeat, &image(), Duration::ZERO).unwrap();
+        sessions.lead(2, &image(), Duration::ZERO);
+        let expiry = LIMIT + 4 * round_trip;
+        let before = expiry - Duration::from_millis(1);
+        assert!(look(&mut sessions, Duration::ZERO, before).is_empty());
+        assert_eq!(sessions.round_trips(before), [(ID, round_trip)]);
+        assert_eq!(look(&mut sessions, before, expiry).len(), 1);
+        assert_eq!(sessions.round_trips(expiry), []);
     }
 
     #[test]

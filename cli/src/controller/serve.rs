@@ -62,7 +62,7 @@ pub(super) struct ServeArgs {
     )]
     #[arg(value_parser = parse::duration(MILLISECONDS, 100..=600_000_u64))]
     session_ms: u64,
-    /// Start a Raft election after one to two times this long without a leader, in milliseconds or with a unit [default: 200ms, at most a third of the session]
+    /// Start a Raft election after one to two times this long without a leader, plus measured round trips and flushes, in milliseconds or with a unit [default: 200ms, at most a third of the session]
     #[arg(long, env = "MILLRACE_CONTROLLER_ELECTION_MS", value_name = "DURATION")]
     #[arg(value_parser = parse::duration(MILLISECONDS, 10..=60_000_u64))]
     election_ms: Option<u64>,

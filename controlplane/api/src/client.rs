@@ -3,6 +3,9 @@
 //! A call finds the leader of the right Raft group by itself and is tried again until its deadline, which is sound because
 //! every request may be repeated. Each call in flight has a connection of its own, taken from a small pool, so a slow one
 //! never delays a heartbeat.
+//!
+//! The times here and the callers' deadlines suit a nearby controller. They grow with the measured
+//! response times.
 
 mod pool;
 mod reachability;
@@ -36,6 +39,9 @@ const ATTEMPT_TIME_MAX: Duration = Duration::from_millis(1_500);
 const CONNECT_TIME_MAX: Duration = Duration::from_millis(1_500);
 /// A metadata stream tries each controller with this limit first, to get past a hung one.
 const QUICK_CONNECT_TIME_MAX: Duration = Duration::from_millis(500);
+/// A deadline grows by this many round trips: enough to connect, be redirected, connect again and
+/// commit.
+const CALL_ROUND_TRIPS: u32 = 8;
 /// The pause before another controller is asked; a new leader takes some hundred milliseconds to be elected.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// A controller that has not answered for so long may be hung, so another one is asked beside it: two survivors have elected a
@@ -160,17 +166,21 @@ impl ControlClient {
             return Err(ClientError::TooLarge(bytes.len()));
         }
         let began = Instant::now();
-        let deadline = began + deadline;
+        let nearby_deadline = began + deadline;
         let mut why = "all connections to the controllers are busy".to_owned();
         let mut previous = None;
-        let Ok(permit) = timeout_at(deadline, self.in_flight.acquire()).await else {
+        let Ok(permit) = timeout_at(nearby_deadline, self.in_flight.acquire()).await else {
             return Err(ClientError::Unavailable(why));
         };
         let _permit = permit.expect("the semaphore is never closed");
+        let mut deadline = nearby_deadline;
         while Instant::now() < deadline {
             let address = self.leader_or_next(group, previous.as_deref());
+            let round_trip = self.pool.round_trip(&address);
+            deadline = deadline.max(nearby_deadline + round_trip * CALL_ROUND_TRIPS);
             let is_late = began.elapsed() > SILENCE_MAX;
-            let until = deadline.min(Instant::now() + ATTEMPT_TIME_MAX);
+            let attempt_time = ATTEMPT_TIME_MAX + 4 * self.pool.latency(&address).high();
+            let until = deadline.min(Instant::now() + attempt_time);
             let attempt = timeout_at(until, self.ask_around(&address, &request, &bytes)).await;
             // Whoever of them answered.
             let (address, attempt) = match attempt {
@@ -245,6 +255,12 @@ impl ControlClient {
         Ok(decoder.decode(self.ask_one(address, &bytes, deadline).await?)?)
     }
 
+    /// The round trip to the group's leader, or zero if either is unknown.
+    pub fn leader_round_trip(&self, group: u8) -> Duration {
+        let leader = self.state().leaders.get(&group).cloned();
+        leader.map_or(Duration::ZERO, |leader| self.pool.round_trip(&leader))
+    }
+
     /// A controller from before feature level 11 closes the connection.
     #[doc(hidden)]
     pub async fn inspect(
@@ -264,7 +280,16 @@ impl ControlClient {
         request: &[u8],
         deadline: Duration,
     ) -> Result<R, ClientError> {
-        match timeout(deadline, self.attempt(address, request)).await {
+        let mut attempt = pin!(self.attempt(address, request));
+        let mut outcome = timeout(deadline, &mut attempt).await;
+        if outcome.is_err() {
+            // A lost packet may have delayed the first measurement of this controller.
+            let addresses = self.addresses();
+            let others = addresses.iter().map(|other| self.pool.round_trip(other));
+            let round_trip = others.fold(self.pool.round_trip(address), Duration::max);
+            outcome = timeout(round_trip * CALL_ROUND_TRIPS, attempt).await;
+        }
+        match outcome {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => Err(ClientError::Unavailable(format!("{address}: {error}"))),
             Err(_) => Err(ClientError::Unavailable(format!(
@@ -306,7 +331,7 @@ impl ControlClient {
         let mut first = pin!(self.attempt_or_relay(address, request, bytes));
         let patience = match self.is_suspect(address) {
             true => Duration::ZERO,
-            false => SILENCE_MAX,
+            false => self.patience(address),
         };
         if let Ok(outcome) = timeout(patience, &mut first).await {
             self.trust(address);
@@ -320,7 +345,7 @@ impl ControlClient {
         loop {
             let others = self.addresses();
             for other in others.iter().filter(|other| *other != address) {
-                let beside = timeout(SILENCE_MAX, self.attempt(other, bytes));
+                let beside = timeout(self.patience(other), self.attempt(other, bytes));
                 let outcome = tokio::select! {
                     outcome = &mut first => {
                         self.trust(address);
@@ -353,6 +378,13 @@ impl ControlClient {
                 () = sleep(RETRY_PAUSE) => {}
             }
         }
+    }
+
+    /// How long the controller may be silent before another one is asked.
+    fn patience(&self, address: &str) -> Duration {
+        // Refusals during an outage are slow too, and must not delay the next failover much.
+        let response_time = self.pool.latency(address).high().min(2 * SILENCE_MAX);
+        SILENCE_MAX + self.pool.round_trip(address) + response_time
     }
 
     /// Only brokers use relays, so a request is relayed once at most. A broker without metadata
@@ -409,9 +441,13 @@ impl ControlClient {
         mut connection: Connection,
         request: &[u8],
     ) -> Result<R, FrameError> {
+        let sent = Instant::now();
         frame::send(connection.get_mut(), request).await?;
+        let latency = self.pool.latency(address);
         let receiving = async move {
-            let value: R = connection.next().await?.body(frame::KIND_RESPONSE)?;
+            let frame = connection.next().await?;
+            latency.record(sent.elapsed());
+            let value: R = frame.body(frame::KIND_RESPONSE)?;
             Ok(Finished { connection, value })
         };
         let finished = self.pool.finish(address, receiving).await?;
@@ -427,8 +463,8 @@ impl ControlClient {
     ) -> Result<MetadataStream, FrameError> {
         let mut connection = self.connect(address, connect_time).await?;
         frame::send(connection.get_mut(), request).await?;
-        let first = timeout(STREAM_SILENCE_MAX, connection.next()).await;
-        let first = first.map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))??;
+        let silence = STREAM_SILENCE_MAX + self.pool.round_trip(address);
+        let first = connection.next_unless_stalled(silence).await?;
         Ok(MetadataStream::new(connection, first))
     }
 
@@ -440,8 +476,10 @@ impl ControlClient {
         }
         let role = self.role;
         let target = address.to_owned();
+        let latency = self.pool.latency(address);
         let connecting = async move {
-            let (stream, server) = secured::connect(&target, &party, role, 0, time).await?;
+            let (stream, server) =
+                secured::connect_measured(&target, &party, role, 0, time, &latency).await?;
             if party.cluster_id.is_empty()
                 && !server.cluster_id.is_empty()
                 && *cluster_id.get_or_init(|| server.cluster_id.clone()) != server.cluster_id

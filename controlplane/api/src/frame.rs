@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// The Raft group of brokers, topics and configs.
 pub const META_GROUP: u8 = 0;
@@ -47,6 +47,8 @@ pub const REQUEST_BYTES_MAX: usize = 8 << 20;
 const HEADER_BYTES: usize = 10;
 /// The most that the buffer grows before the bytes for it have arrived.
 const READ_BYTES_MAX: usize = 256 << 10;
+/// A reader that takes this much within its deadline is not stalled.
+const SEND_STEP_BYTES: usize = 64 << 10;
 /// Enough for several small frames in one read.
 const READ_BYTES_MIN: usize = 4 << 10;
 /// A frame of so many bytes is not counted against [`FrameMemory`]: the number of connections bounds what such frames take.
@@ -123,6 +125,19 @@ where
 pub async fn send<W: AsyncWrite + Unpin>(writer: &mut W, bytes: &[u8]) -> io::Result<()> {
     writer.write_all(bytes).await?;
     writer.flush().await
+}
+
+/// As [`send`]. It fails only if the reader takes nothing for `silence`, so a long frame may take
+/// as long as a slow link needs.
+pub async fn send_unless_stalled<W: AsyncWrite + Unpin>(
+    writer: &mut W,
+    bytes: &[u8],
+    silence: Duration,
+) -> io::Result<()> {
+    for part in bytes.chunks(SEND_STEP_BYTES) {
+        timeout(silence, writer.write_all(part)).await??;
+    }
+    timeout(silence, writer.flush()).await?
 }
 
 /// Memory for the frames of many connections together. A frame that is longer than [`FREE_BYTES`] waits for its share before any of
@@ -239,6 +254,20 @@ impl<R: AsyncRead + Unpin> ControlFrameReader<R> {
         }
     }
 
+    /// As [`Self::next`]. It fails only if no byte arrives for `silence`, so a long frame may take
+    /// as long as a slow link needs.
+    pub async fn next_unless_stalled(&mut self, silence: Duration) -> Result<Frame, FrameError> {
+        loop {
+            let buffered = self.buffer.len();
+            if let Ok(frame) = timeout(silence, self.next()).await {
+                return frame;
+            }
+            if self.buffer.len() == buffered {
+                return Err(io::Error::from(io::ErrorKind::TimedOut).into());
+            }
+        }
+    }
+
     pub fn get_mut(&mut self) -> &mut R {
         &mut self.reader
     }
@@ -317,6 +346,33 @@ mod tests {
         assert_eq!(reader.next().await.unwrap().body.len(), 0);
         assert_eq!(reader.next().await.unwrap().body[..], [5; 1000]);
         assert!(matches!(reader.next().await, Err(FrameError::Closed)));
+    }
+
+    #[tokio::test]
+    async fn a_frame_may_take_longer_than_the_silence_that_ends_a_connection() {
+        let silence = Duration::from_secs(1);
+        let (mut sender, mut near) = tokio::io::duplex(SEND_STEP_BYTES);
+        let (mut far, receiver) = tokio::io::duplex(SEND_STEP_BYTES);
+        let sent = encode_raw(1, 0, &vec![5; 8 * SEND_STEP_BYTES]);
+        let mut reader = ControlFrameReader::new(receiver, 1 << 20);
+        tokio::spawn(async move {
+            let mut part = vec![0; SEND_STEP_BYTES];
+            while let Ok(bytes @ 1..) = near.read(&mut part).await {
+                tokio::time::sleep(silence / 6).await;
+                far.write_all(&part[..bytes]).await.unwrap();
+            }
+        });
+        let (written, frame) = tokio::join!(
+            send_unless_stalled(&mut sender, &sent, silence),
+            reader.next_unless_stalled(silence)
+        );
+        written.unwrap();
+        assert_eq!(frame.unwrap().body.len(), 8 * SEND_STEP_BYTES);
+
+        let silence = Duration::from_millis(10);
+        assert!(reader.next_unless_stalled(silence).await.is_err());
+        let unread = send_unless_stalled(&mut sender, &sent, silence).await;
+        assert_eq!(unread.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 
     fn memory() -> FrameMemory {

@@ -19,6 +19,8 @@ pub struct BrokerHeartbeat {
     pub clock_ms: Option<i64>,
     /// The broker has no authorizer, and would stop if the cluster got an ACL.
     pub refuses_acls: bool,
+    /// To the active controller, as the broker has measured it. 0 if it has not.
+    pub round_trip_micros: u32,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,6 +67,7 @@ impl From<HeartbeatWithoutClock> for BrokerHeartbeat {
             goodbye: old.goodbye,
             clock_ms: None,
             refuses_acls: false,
+            round_trip_micros: 0,
         }
     }
 }

@@ -26,6 +26,7 @@ pub mod in_place;
 #[doc(hidden)]
 pub mod inspection;
 pub mod isolation;
+pub mod latency;
 pub mod legacy;
 pub mod level;
 pub mod map;

@@ -17,6 +17,7 @@ pub use crate::heartbeat::BrokerHeartbeat;
 use crate::heartbeat::{HeartbeatResponse, ResponseWithoutClock};
 use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, Position, TopicId};
 use crate::image::{MetadataEvent, MetadataImage, TopicRecord};
+use crate::latency::RoundTrip;
 use crate::level::{Level, Levels};
 use crate::mirror::MirrorStatus;
 use crate::offsets_topic::ChangedOffsets;
@@ -74,6 +75,7 @@ pub enum Response {
     EligibleReplicas(Vec<Vec<BrokerId>>),
     Clock(Option<ClockBounds>),
     Clocks(ClockStatus),
+    RoundTrips(Vec<RoundTrip>),
     DiskChecked {
         /// The data directory is an older copy of the one that the broker last ran on.
         is_older: bool,
@@ -176,6 +178,7 @@ crate::formats! {
         65 EligibleReplicas(Vec<Vec<BrokerId>>),
         115 Clock(Option<ClockBounds>),
         116 Clocks(ClockStatus),
+        119 RoundTrips(Vec<RoundTrip>),
         66 DiskChecked { is_older: bool },
         67 ReplicaHealth(Vec<PartitionHealth>),
         68 GroupPage(GroupPage),

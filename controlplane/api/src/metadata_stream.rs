@@ -4,7 +4,7 @@
 use crate::client::{ClientError, Connection, STREAM_SILENCE_MAX};
 use crate::frame::{self, Frame, FrameError};
 use crate::message::MetadataUpdate;
-use tokio::time::timeout;
+use std::io::ErrorKind;
 
 /// Metadata as it is committed. Updates come in index order; one may repeat what an earlier one said.
 pub struct MetadataStream {
@@ -26,11 +26,14 @@ impl MetadataStream {
         if let Some(first) = self.first.take() {
             return read_update(first).map_err(|error| ClientError::StreamEnded(error.to_string()));
         }
-        let frame = timeout(STREAM_SILENCE_MAX, self.connection.next())
-            .await
-            .map_err(|_| {
-                ClientError::StreamEnded("no keep-alive from the controller".to_owned())
-            })?;
+        let frame = self
+            .connection
+            .next_unless_stalled(STREAM_SILENCE_MAX)
+            .await;
+        if matches!(&frame, Err(FrameError::Io(error)) if error.kind() == ErrorKind::TimedOut) {
+            let reason = "no keep-alive from the controller";
+            return Err(ClientError::StreamEnded(reason.to_owned()));
+        }
         frame
             .and_then(read_update)
             .map_err(|error| ClientError::StreamEnded(error.to_string()))

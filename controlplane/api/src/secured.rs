@@ -5,9 +5,11 @@
 //! [`Stream`] afterwards.
 
 use crate::handshake::{self, Client, HandshakeError, Party, Role, Server};
+use crate::latency::Latency;
 use crate::resolver;
 use crate::secret::Secret;
 use crate::tls::{self, Tls, TlsFiles};
+use socket2::{SockRef, TcpKeepalive};
 use std::fmt::Display;
 use std::io;
 use std::net::IpAddr;
@@ -28,6 +30,12 @@ const REFUSAL_LOG_PAUSE: Duration = Duration::from_secs(1);
 /// For so long whoever was refused may take up why, and so many bytes of what it had to say are thrown away meanwhile.
 const PARTING_TIME_MAX: Duration = Duration::from_millis(200);
 const PARTING_BYTES_MAX: u64 = 16 << 10;
+
+/// Firewalls drop connections that are idle, some after less than a minute.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(10))
+    .with_interval(Duration::from_secs(5))
+    .with_retries(4);
 
 /// What a process shows to be let in, and demands of those it talks to: a secret, a certificate, both, or neither. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -162,13 +170,26 @@ pub async fn connect(
     wanted: u64,
     time: Duration,
 ) -> Result<(Stream, Server), HandshakeError> {
+    connect_measured(address, party, role, wanted, time, &Latency::default()).await
+}
+
+/// As [`connect`]. It records the round trip as soon as TCP has connected.
+pub(crate) async fn connect_measured(
+    address: &str,
+    party: &Party,
+    role: Role,
+    wanted: u64,
+    time: Duration,
+    latency: &Latency,
+) -> Result<(Stream, Server), HandshakeError> {
     let late = |_| io::Error::from(io::ErrorKind::TimedOut);
     let began = tokio::time::Instant::now();
     let tcp = timeout(time, resolver::connect(address))
         .await
         .map_err(late)??;
-    tcp.set_nodelay(true)?;
+    set_options(&tcp)?;
     let round_trip = began.elapsed();
+    latency.record(round_trip);
     let introducing = async {
         let peer = tcp.peer_addr()?;
         if !party.credentials.admits(peer.ip()) {
@@ -190,7 +211,7 @@ pub async fn connect(
 
 /// The server's side; the caller bounds the time.
 pub async fn accept(tcp: TcpStream, party: &Party) -> Result<(Stream, Client), HandshakeError> {
-    tcp.set_nodelay(true)?;
+    set_options(&tcp)?;
     let peer = tcp.peer_addr()?;
     if !party.credentials.admits(peer.ip()) {
         return Err(HandshakeError::Unprotected(peer));
@@ -201,6 +222,11 @@ pub async fn accept(tcp: TcpStream, party: &Party) -> Result<(Stream, Client), H
         part(&mut stream).await;
     }
     Ok((stream, accepted?))
+}
+
+fn set_options(tcp: &TcpStream) -> io::Result<()> {
+    tcp.set_nodelay(true)?;
+    SockRef::from(tcp).set_tcp_keepalive(&KEEPALIVE)
 }
 
 /// Says why connections come to nothing, but not as often as somebody tries.
@@ -245,6 +271,16 @@ impl Stream {
         let certificate = stream.get_ref().1.peer_certificates()?.first()?;
         let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
         Some(certificate.subject().to_string())
+    }
+
+    /// Makes the connection fail once sent data has gone unacknowledged for this long. That also
+    /// happens if the other side stops reading, so it suits only small messages.
+    pub fn limit_unacknowledged_time(&self, time: Duration) -> io::Result<()> {
+        let tcp = match self {
+            Stream::Plain(tcp) => tcp,
+            Stream::Tls(stream) => stream.get_ref().0,
+        };
+        SockRef::from(tcp).set_tcp_user_timeout(Some(time))
     }
 
     /// For a task that reads and one that writes.

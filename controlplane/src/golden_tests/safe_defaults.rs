@@ -4,6 +4,7 @@ use super::values::{BROKER, CLOCK, TOPIC};
 use crate::command::MetaCommand;
 use control_api::clock::{ClockStatus, Server};
 use control_api::image::MetadataEvent;
+use control_api::latency::RoundTrip;
 use control_api::message::{Request, Response};
 
 pub(super) const STATE: &str = "state-MetaState-SafeDefaults.6";
@@ -17,6 +18,7 @@ pub(super) fn requests() -> Vec<Request> {
             clock_ms: CLOCK.latest_ms,
         },
         Request::DescribeClocks,
+        Request::DescribeRoundTrips,
     ]
 }
 
@@ -25,7 +27,15 @@ pub(super) fn responses() -> Vec<Response> {
         skews_ms: vec![(Server::Broker(BROKER), -7), (Server::Controller(2), 9)],
         jump_ms: Some(86_400_000),
     };
-    vec![Response::Clock(Some(CLOCK)), Response::Clocks(status)]
+    let round_trip = RoundTrip {
+        server: Server::Controller(2),
+        micros: 70_000,
+    };
+    vec![
+        Response::Clock(Some(CLOCK)),
+        Response::Clocks(status),
+        Response::RoundTrips(vec![round_trip]),
+    ]
 }
 
 pub(super) fn event() -> MetadataEvent {

@@ -144,6 +144,7 @@ pub(super) fn requests() -> Vec<Request> {
         goodbye: false,
         clock_ms: Some(1_700_000_000_000),
         refuses_acls: true,
+        round_trip_micros: 70_000,
     };
     let commit = OffsetCommit {
         group: text("billing"),

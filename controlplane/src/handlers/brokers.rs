@@ -1,15 +1,16 @@
-//! Registration, heartbeats and producer ids.
+//! Registration, heartbeats with their round trips, and producer ids.
 
 use super::{Backend, Handlers, RaftGroup};
 use crate::command::MetaCommand;
 use crate::sessions::Sessions;
 use control_api::calls::{
-    AdmitBroker, AllocateProducerIds, Handler, Heartbeat, HeartbeatResponse, Outcome,
-    RegisterBroker, Registration, UnregisterBroker,
+    AdmitBroker, AllocateProducerIds, DescribeRoundTrips, Handler, Heartbeat, HeartbeatResponse,
+    Outcome, RegisterBroker, Registration, UnregisterBroker,
 };
 use control_api::clock::Server;
 use control_api::ids::{BrokerId, RegisteredBroker};
 use control_api::image::MetadataImage;
+use control_api::latency::{self, RoundTrip};
 use control_api::message::ControlError;
 use std::time::Duration;
 use tracing::{error, info, warn};
@@ -81,6 +82,20 @@ impl<B: Backend> Handler<Heartbeat> for Handlers<B> {
                 clock,
             })
         })
+    }
+}
+
+impl<B: Backend> Handler<DescribeRoundTrips> for Handlers<B> {
+    async fn handle(&self, _: DescribeRoundTrips) -> Outcome<DescribeRoundTrips> {
+        let brokers = with_sessions(&self.0, |sessions, _, now| Ok(sessions.round_trips(now)))?;
+        let brokers = (brokers.into_iter()).map(|(id, time)| (Server::Broker(id), time));
+        let controllers = self.0.round_trips().into_iter();
+        let controllers = controllers.map(|(node, time)| (Server::Controller(node), time));
+        let all = controllers.chain(brokers).map(|(server, time)| RoundTrip {
+            server,
+            micros: latency::micros(time),
+        });
+        Ok(all.collect())
     }
 }
 

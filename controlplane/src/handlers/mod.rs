@@ -88,6 +88,8 @@ pub trait Backend {
 
     fn raft_status(&self, group: RaftGroup) -> RaftGroupStatus;
     fn quorum(&self, group: RaftGroup) -> QuorumStatus;
+    /// To the other controllers, by node id.
+    fn round_trips(&self) -> BTreeMap<u64, Duration>;
     fn init_quorum(&self) -> impl Future<Output = Result<QuorumProgress, ControlError>>;
     fn change_quorum(
         &self,

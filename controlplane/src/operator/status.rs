@@ -7,10 +7,11 @@ use super::tiering::StoreSummary;
 use super::verdict::Health;
 use super::{
     backup, balancer, clocks, configs, disks, failures, health, mirror_status, partition_health,
-    security, storage_health, transactions,
+    round_trips, security, storage_health, transactions,
 };
 use control_api::client::ControlClient;
 use control_api::clock::ClockStatus;
+use control_api::latency::RoundTrip;
 use control_api::message::NodeStatus;
 use control_api::security::SecuritySummary;
 use control_api::transactions::TransactionSummary;
@@ -26,6 +27,7 @@ pub struct ClusterStatus {
     balancer: balancer::Summary,
     store: Option<StoreSummary>,
     clocks: ClockStatus,
+    round_trips: Vec<RoundTrip>,
     responding: usize,
     /// The addresses of the controllers.
     asked: Vec<String>,
@@ -47,6 +49,7 @@ impl ClusterStatus {
             mirrors,
             disks,
             clocks,
+            round_trips,
         ) = tokio::join!(
             partition_health::find(client, image),
             storage_health::find(client, image),
@@ -56,7 +59,8 @@ impl ClusterStatus {
             failures::warnings(client, image),
             mirror_status::find(client, image),
             disks::find(client, &answers),
-            clocks::read(client, image)
+            clocks::read(client, image),
+            round_trips::read(client, image)
         );
         let is_problem = |line: &String| line.starts_with("silent:");
         let (silent, reported): (Vec<_>, Vec<_>) = reported.into_iter().partition(is_problem);
@@ -81,6 +85,7 @@ impl ClusterStatus {
             Vec::from_iter(balancer.warning.clone()),
             storage.warnings,
             clocks::warnings(&clocks),
+            round_trips::warnings(&round_trips),
             Vec::from_iter(configs::batch_limit_warning(image)),
             match &transactions {
                 Ok(transactions) => transactions::warnings(transactions, image),
@@ -100,6 +105,7 @@ impl ClusterStatus {
             balancer,
             store: StoreSummary::read(client, &answers).await,
             clocks,
+            round_trips,
             responding: answers.iter().filter(|(_, it)| it.is_ok()).count(),
             asked: Vec::from_iter(answers.iter().map(|(address, _)| address.clone())),
         })
@@ -157,6 +163,7 @@ impl ClusterStatus {
             "balancer": self.balancer.json,
             "object_store": self.store.as_ref().map(StoreSummary::json),
             "clocks": clocks::json(&self.clocks),
+            "round_trips": round_trips::json(&self.round_trips),
             "listeners": self.listeners(),
             "users": security.map(|it| it.users.len()),
             "acls": security.map(|it| it.acl_count),
@@ -189,6 +196,7 @@ impl ClusterStatus {
             self.asked.len()
         );
         text.extend(clocks::text(&self.clocks));
+        text.extend(round_trips::text(&self.round_trips));
         text.extend(self.store.as_ref().map(StoreSummary::text));
         text.extend(self.transactions.as_ref().map(transactions::to_text));
         text += &self.balancer.text;

@@ -109,15 +109,20 @@ async fn move_member<M: Machine>(
 pub(crate) async fn hand_over<M: Machine>(group: &Group<M>, successor: u64) -> bool {
     let mut metrics = group.raft.metrics();
     let own = metrics.borrow_watched().id;
+    let term = metrics.borrow_watched().current_term;
     let asked = group.raft.trigger().transfer_leader(successor).await;
     let moved = async {
         while metrics.borrow_watched().current_leader == Some(own)
             && metrics.changed().await.is_ok()
         {}
     };
-    if asked.is_ok() && timeout(TRANSFER_TIME_MAX, moved).await.is_err() {
+    if asked.is_ok()
+        && timeout(group.deadline(TRANSFER_TIME_MAX), moved)
+            .await
+            .is_err()
+    {
         // A leader proposes nothing once it has begun to hand over, so it must not stay one.
-        let _ = group.raft.trigger().elect(false).await;
+        group.resign(term);
         return false;
     }
     true

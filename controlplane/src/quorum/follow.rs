@@ -38,7 +38,7 @@ async fn learn_addresses_of<M: Machine>(node: &Node, group: &Group<M>) {
         if known.as_ref() != Some(&stored) {
             let members = stored.membership().nodes();
             let members = members.map(|(member, node)| (*member, node.addr.clone()));
-            group.addresses.set(members.collect());
+            group.connections.set_members(&members.collect());
             // Both groups have the same members, but for the time of a change.
             let nodes = stored.membership().nodes();
             let addresses = nodes.map(|(_, node)| node.addr.clone());

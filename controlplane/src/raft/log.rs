@@ -14,11 +14,12 @@ use crate::limits::{BATCH_BYTES_SOFT_MAX, ENTRIES_PER_BATCH_MAX};
 use bytes::Bytes;
 use control_api::codec;
 // Not tokio's, which has a task that has done much already wait for its next turn: some of ours wait on a thread.
+use control_api::latency::Latency;
 use futures::channel::oneshot;
 use futures::{Stream, TryStreamExt, stream};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
-use prometheus::{Histogram, HistogramTimer};
+use prometheus::Histogram;
 use raft_log::api::raft_log_writer::RaftLogWriter;
 use raft_log::{DumpApi, RaftLogAction, RaftLogRecord};
 use std::error::Error;
@@ -45,6 +46,7 @@ pub(crate) struct LogStore {
     log: Arc<SharedLog>,
     /// From a write to its being on stable storage.
     flush_seconds: Option<Histogram>,
+    pub(crate) flushes: Latency,
     space: Option<Arc<LogSpace>>,
 }
 
@@ -85,6 +87,7 @@ impl LogStore {
             flusher: Arc::new(Flusher::start(write)?),
             log,
             flush_seconds: None,
+            flushes: Latency::default(),
             space: None,
         })
     }
@@ -116,10 +119,6 @@ impl LogStore {
             Some(space) => space.take(payload_bytes, open_file).await,
             None => Ok(()),
         }
-    }
-
-    fn timer(&self) -> Option<HistogramTimer> {
-        self.flush_seconds.as_ref().map(Histogram::start_timer)
     }
 
     /// Begins the log of a new disk, which is on stable storage when this returns. The directory must be empty or absent.
@@ -177,10 +176,14 @@ impl LogStore {
 
     /// Calls `done` when everything written so far is on stable storage.
     fn after_flush(&self, done: impl FnOnce(io::Result<()>) + Send + 'static) -> io::Result<()> {
-        let timer = self.timer();
+        let began = std::time::Instant::now();
+        let histogram = self.flush_seconds.clone();
+        let flushes = self.flushes.clone();
         self.flusher.request(move |result| {
-            if let Some(timer) = timer {
-                timer.observe_duration();
+            let elapsed = began.elapsed();
+            flushes.record(elapsed);
+            if let Some(histogram) = histogram {
+                histogram.observe(elapsed.as_secs_f64());
             }
             done(result);
         })

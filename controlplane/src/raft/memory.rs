@@ -3,6 +3,8 @@
 use super::log::LogStore;
 use super::wire::WireAppend;
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -15,6 +17,8 @@ pub(crate) struct Memory {
     lost: watch::Sender<Option<String>>,
     /// When a leader last sent anything, and its term. It starts as the time of the start, without a term.
     heard: watch::Sender<(Instant, Option<u64>)>,
+    /// Heartbeats that wait for their response.
+    pending_heartbeats: Arc<AtomicUsize>,
 }
 
 impl Memory {
@@ -23,6 +27,7 @@ impl Memory {
             log,
             lost: watch::Sender::new(None),
             heard: watch::Sender::new((Instant::now(), None)),
+            pending_heartbeats: Arc::default(),
         }
     }
 
@@ -45,11 +50,32 @@ impl Memory {
                 Err(io::Error::other(text))
             }
             _ => {
-                self.heard
-                    .send_replace((Instant::now(), Some(append.term())));
+                self.note_append(append.term());
                 Ok(())
             }
         }
+    }
+
+    /// A response waits for this node's flushes, and the leader sends no heartbeat meanwhile. So it
+    /// counts as heard until then. `respond` must be awaited to its end.
+    pub(crate) async fn while_responding<T>(
+        &self,
+        term: u64,
+        respond: impl Future<Output = T>,
+    ) -> T {
+        self.pending_heartbeats.fetch_add(1, Ordering::Relaxed);
+        let response = respond.await;
+        self.note_append(term);
+        self.pending_heartbeats.fetch_sub(1, Ordering::Relaxed);
+        response
+    }
+
+    fn note_append(&self, term: u64) {
+        self.heard.send_modify(|heard| {
+            if Some(term) >= heard.1 {
+                *heard = (Instant::now(), Some(term));
+            }
+        });
     }
 
     /// For how long no leader has sent anything.
@@ -60,7 +86,8 @@ impl Memory {
     /// When the last append arrived, unless it came from a leader before `term`: a deposed leader must not delay an election.
     pub(crate) fn last_append_since(&self, term: u64) -> Option<Instant> {
         let (at, sender_term) = *self.heard.borrow();
-        (sender_term >= Some(term)).then_some(at)
+        let is_responding = self.pending_heartbeats.load(Ordering::Relaxed) > 0;
+        (sender_term >= Some(term)).then(|| if is_responding { Instant::now() } else { at })
     }
 
     /// Returns once something was found to be lost.

@@ -1,6 +1,7 @@
 //! openraft's side of the control plane: one Raft group per state machine, with its log, snapshots and network.
 
 pub(crate) mod addresses;
+pub(crate) mod connections;
 mod digest;
 mod flusher;
 pub(crate) mod log;
@@ -16,7 +17,9 @@ pub(crate) mod reserve;
 pub(crate) mod snapshot;
 #[cfg(test)]
 mod store_tests;
+pub(crate) mod timeouts;
 mod types;
+pub(crate) mod votes;
 pub mod wire;
 
 pub use log::read_payload;

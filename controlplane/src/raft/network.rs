@@ -1,8 +1,9 @@
 //! The calling side of Raft between controllers: framed TCP, pipelined appends.
 //!
-//! openraft owns one [`Peer`] per group and member. [`crate::peer`] answers.
+//! openraft owns one [`Peer`] per group and member. [`crate::peer`] answers. Appends and
+//! snapshots have connections of their own; all other calls share [`super::connections`].
 
-use super::addresses::Addresses;
+use super::connections::{Connections, PeerConnection};
 use super::types::{Snapshot, TypeConfig, Vote};
 use super::wire::{
     Sender, WireAppend, WireAppended, WireIntroduction, WireLogId, WireSnapshotStart, WireTransfer,
@@ -35,6 +36,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -51,7 +53,10 @@ pub(crate) const KIND_ANSWER: u8 = KIND_PEER_FIRST + 8;
 
 /// A peer that cannot be reached is tried again so often, so that it is found soon after its restart.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-const CONNECT_TIME_MAX: Duration = Duration::from_millis(500);
+/// The kernel repeats a lost SYN after a second.
+pub(super) const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
+/// An operator's request may wait for this.
+const INTRODUCTION_TIME_MAX: Duration = Duration::from_secs(1);
 
 type RpcError = RPCError<TypeConfig>;
 
@@ -75,16 +80,14 @@ impl ProvenConnection {
 
     /// A whole frame. Gives up on a reader that does not read.
     pub(crate) async fn write(&mut self, frame: &[u8]) -> Result<(), FrameError> {
-        let written = timeout(WRITE_TIME_MAX, frame::send(&mut self.writer, frame)).await;
-        Ok(written.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??)
+        Ok(frame::send_unless_stalled(&mut self.writer, frame, WRITE_TIME_MAX).await?)
     }
 }
 
 /// Makes openraft's connections of one group.
 pub(crate) struct Network {
     pub group: u8,
-    pub identity: Arc<Identity>,
-    pub addresses: Arc<Addresses>,
+    pub connections: Arc<Connections>,
     /// By member.
     pub acknowledged: HashMap<u64, Arc<Acknowledged>>,
 }
@@ -130,16 +133,9 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> Peer {
         Peer {
             one_by_one: false,
-            target: Arc::new(Target {
-                member: target,
-                address: node.addr.clone(),
-                identity: self.identity.clone(),
-                addresses: self.addresses.clone(),
-            }),
+            connection: self.connections.to(target, &node.addr),
             group: self.group,
             acknowledged: self.acknowledged.entry(target).or_default().clone(),
-            link: None,
-            connecting: None,
         }
     }
 
@@ -155,90 +151,26 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub(crate) struct Peer {
     /// Appends wait for each other's answers, on a connection that stays.
     one_by_one: bool,
-    target: Arc<Target>,
+    connection: Arc<PeerConnection>,
     group: u8,
     acknowledged: Arc<Acknowledged>,
-    /// Free for the next call. A call that fails or is dropped takes it along.
-    link: Option<ProvenConnection>,
-    /// On its way for the calls that come, whichever of them still waits.
-    connecting: Option<AbortOnDrop<Result<ProvenConnection, HandshakeError>>>,
-}
-
-/// The member that a [`Peer`] speaks to.
-struct Target {
-    /// Nobody else is spoken to, at whichever address.
-    member: u64,
-    /// Where it was when openraft began to speak to it.
-    address: String,
-    identity: Arc<Identity>,
-    addresses: Arc<Addresses>,
-}
-
-impl Target {
-    async fn connect(&self, time: Duration) -> Result<ProvenConnection, HandshakeError> {
-        let time = time.min(CONNECT_TIME_MAX);
-        let mut failed = None;
-        for address in self.addresses.of(self.member, &self.address) {
-            match self.identity.connect(&address, self.member, time).await {
-                Ok((stream, _)) => {
-                    let (reader, writer) = stream.split();
-                    let reader = ControlFrameReader::new(reader, PEER_FRAME_BYTES_MAX);
-                    let level = self.identity.level.clone();
-                    return Ok(ProvenConnection {
-                        reader,
-                        writer,
-                        level,
-                    });
-                }
-                Err(error) => failed = Some(error),
-            }
-        }
-        Err(failed.expect("a member has an address"))
-    }
 }
 
 impl Peer {
     async fn call<Q: Format, A: Format>(
-        &mut self,
+        &self,
         kind: u8,
         request: &Q,
         time: Duration,
     ) -> Result<A, RpcError> {
-        let group = self.group;
-        let mut link = match self.link.take() {
-            Some(link) => link,
-            None => self.connect_for_all(time).await?,
-        };
-        let exchange = async {
-            link.send(kind, group, request).await?;
-            link.reader.next().await?.body(KIND_ANSWER)
-        };
-        let answer = within(time, exchange).await?;
-        self.link = Some(link);
-        Ok(answer)
+        let response = timeout(time, self.connection.call(kind, request)).await;
+        let response = response.map_err(|late| RPCError::Network(NetworkError::new(&late)))?;
+        response.map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
     }
 
-    async fn connect(&self, time: Duration) -> Result<ProvenConnection, RpcError> {
-        let connected = self.target.connect(time).await;
+    async fn connect(&self) -> Result<ProvenConnection, RpcError> {
+        let connected = self.connection.target.connect().await;
         connected.map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
-    }
-
-    /// Goes on when the call is given up: a heartbeat may have less time than a handshake takes, and the next one finds it done.
-    async fn connect_for_all(&mut self, time: Duration) -> Result<ProvenConnection, RpcError> {
-        let target = &self.target;
-        let connecting = self.connecting.get_or_insert_with(|| {
-            let target = target.clone();
-            let connecting = async move { target.connect(CONNECT_TIME_MAX).await };
-            AbortOnDrop(tokio::spawn(connecting))
-        });
-        let connected = timeout(time, &mut connecting.0).await;
-        let connected = connected.map_err(|late| RPCError::Network(NetworkError::new(&late)))?;
-        self.connecting = None;
-        match connected {
-            Ok(Ok(link)) => Ok(link),
-            Ok(Err(error)) => Err(RPCError::Unreachable(Unreachable::new(&error))),
-            Err(panic) => Err(RPCError::Unreachable(Unreachable::new(&panic))),
-        }
     }
 
     async fn ask_for_vote(
@@ -255,7 +187,7 @@ impl Peer {
     }
 
     async fn send_snapshot(&self, vote: Vote, snapshot: Snapshot) -> Result<Vote, RpcError> {
-        let mut link = self.connect(CONNECT_TIME_MAX).await?;
+        let mut link = self.connect().await?;
         let bytes = snapshot.snapshot;
         let start = WireSnapshotStart {
             vote: (&vote).into(),
@@ -273,10 +205,8 @@ impl Peer {
         .await?;
         for part in bytes.chunks(SNAPSHOT_PART_BYTES) {
             let part = frame::encode_raw(KIND_SNAPSHOT_PART, self.group, part);
-            within(PEER_TIME_MAX, async {
-                Ok(frame::send(&mut link.writer, &part).await?)
-            })
-            .await?;
+            let written = link.write(&part).await;
+            written.map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
         }
         // The peer decodes, writes and flushes it before it answers.
         let time = PEER_TIME_MAX * 12;
@@ -327,8 +257,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             return stream_append_sequential(self, input, option);
         }
         Box::pin(async move {
-            let time = option.hard_ttl().max(CONNECT_TIME_MAX);
-            let link = match self.connect(time).await {
+            let link = match self.connect().await {
                 Ok(link) => link,
                 Err(error) => {
                     // openraft pauses only when it is asked for what to send, and it was not.
@@ -349,6 +278,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 progress,
                 acknowledged,
                 answered: 0,
+                losses: self.connection.losses(),
                 _sender: AbortOnDrop(tokio::spawn(sending)),
             };
             let stream = futures::stream::unfold(Some(answers), |answers| async {
@@ -461,6 +391,8 @@ struct Answers {
     progress: Arc<Progress>,
     acknowledged: Arc<Acknowledged>,
     answered: u64,
+    /// Of the heartbeats' connection. This one shares its path, but may take minutes to notice.
+    losses: watch::Receiver<()>,
     _sender: AbortOnDrop<()>,
 }
 
@@ -472,6 +404,9 @@ impl Answers {
         let frame = loop {
             tokio::select! {
                 frame = self.reader.next() => break frame,
+                Ok(()) = self.losses.changed() => {
+                    break Err(FrameError::Io(io::ErrorKind::ConnectionAborted.into()));
+                }
                 () = sleep(PEER_TIME_MAX) => {}
             }
             if self.answered < due {
@@ -513,7 +448,7 @@ pub(crate) async fn introduce(
     address: &str,
     group: u8,
 ) -> io::Result<(u64, WireIntroduction)> {
-    let connected = identity.connect(address, 0, CONNECT_TIME_MAX).await;
+    let connected = identity.connect(address, 0, INTRODUCTION_TIME_MAX).await;
     let (stream, server) = connected.map_err(|error| match error {
         HandshakeError::Io(error) => error,
         refusal => io::Error::other(refusal),
@@ -529,7 +464,7 @@ pub(crate) async fn introduce(
         link.send(KIND_INTRODUCE, group, &()).await?;
         link.reader.next().await?.body(KIND_ANSWER)
     };
-    let answer = timeout(CONNECT_TIME_MAX, asking).await;
+    let answer = timeout(INTRODUCTION_TIME_MAX, asking).await;
     let late = || io::Error::from(io::ErrorKind::TimedOut);
     let introduction = answer.map_err(|_| late())?.map_err(io::Error::other)?;
     Ok((server.member, introduction))

@@ -1,6 +1,7 @@
 //! Calls and streams to a member that answers as a test wants, over real sockets.
 
 use super::*;
+use crate::raft::addresses::Addresses;
 use control_api::handshake::Role;
 use control_api::secret::Secret;
 use control_api::secured;
@@ -13,14 +14,15 @@ fn identity(member: u64, secret: Secret) -> Identity {
 /// Member 2, which on each connection answers so many appends, and then waits for the end of what it is sent or, if it is
 /// told to be `rude`, does not.
 async fn peer(secret: Secret, appends: usize, rude: bool) -> Peer {
-    slow_peer(Duration::ZERO, secret, appends, rude).await
+    slow_peer(Duration::ZERO, secret, appends, rude, 2).await
 }
 
 /// Answers so many appends, and waits for the end then, or is rude.
 async fn serve(stream: TcpStream, pause: Duration, secret: Secret, appends: usize, rude: bool) {
-    sleep(pause).await;
     let party = identity(2, secret).party();
-    let (stream, client) = secured::accept(stream, &party).await.unwrap();
+    let Ok((stream, client)) = secured::accept(stream, &party).await else {
+        return;
+    };
     assert_eq!((client.role, client.member), (Role::Controller, 1));
     let (reader, writer) = stream.split();
     let reader = ControlFrameReader::new(reader, PEER_FRAME_BYTES_MAX);
@@ -29,19 +31,30 @@ async fn serve(stream: TcpStream, pause: Duration, secret: Secret, appends: usiz
         writer,
         level: ClusterLevel::default(),
     };
-    for _ in 0..appends {
-        link.reader.next().await.unwrap();
-        link.send(KIND_ANSWER, 0, &WireAppended::Up(None))
-            .await
-            .unwrap();
+    let mut answered = 0;
+    while answered < appends {
+        let kind = link.reader.next().await.unwrap().kind;
+        let answer = match kind {
+            KIND_APPEND if answered > 0 => WireAppended::All,
+            _ => WireAppended::Up(None),
+        };
+        sleep(pause).await;
+        link.send(KIND_ANSWER, 0, &answer).await.unwrap();
+        answered += usize::from(kind != KIND_INTRODUCE);
     }
     if !rude {
         assert!(matches!(link.reader.next().await, Err(FrameError::Closed)));
     }
 }
 
-/// As [`peer`], and takes its time before it says who it is.
-async fn slow_peer(pause: Duration, secret: Secret, appends: usize, rude: bool) -> Peer {
+/// As [`peer`], with a pause before each response. The caller expects the member `wanted`.
+async fn slow_peer(
+    pause: Duration,
+    secret: Secret,
+    appends: usize,
+    rude: bool,
+    wanted: u64,
+) -> Peer {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
@@ -50,18 +63,13 @@ async fn slow_peer(pause: Duration, secret: Secret, appends: usize, rude: bool) 
             tokio::spawn(serve(stream, pause, secret.clone(), appends, rude));
         }
     });
+    let identity = Arc::new(identity(1, Secret::of(b"ours")));
+    let connections = Connections::new(0, identity, Arc::new(Addresses::default()));
     Peer {
         one_by_one: false,
-        target: Arc::new(Target {
-            member: 2,
-            address,
-            identity: Arc::new(identity(1, Secret::of(b"ours"))),
-            addresses: Arc::default(),
-        }),
+        connection: connections.to(wanted, &address),
         group: 0,
         acknowledged: Arc::default(),
-        link: None,
-        connecting: None,
     }
 }
 
@@ -126,34 +134,20 @@ async fn a_node_that_does_not_know_the_secret_is_not_spoken_to() {
 
 #[tokio::test]
 async fn another_member_at_the_address_is_not_spoken_to() {
-    let mut peer = peer(Secret::of(b"ours"), 0, false).await;
-    Arc::get_mut(&mut peer.target).unwrap().member = 3;
+    let mut peer = slow_peer(Duration::ZERO, Secret::of(b"ours"), 0, false, 3).await;
     let answered = peer.append_entries(append(), option()).await;
     assert!(matches!(answered, Err(RPCError::Unreachable(_))));
 }
 
-/// A leader gives each heartbeat no more time than there is between two.
+/// Only the first heartbeat on a connection gets `Up`, so `All` shows both that the connection has
+/// stayed and that the late response went to the call that it belongs to.
 #[tokio::test]
-async fn heartbeats_that_have_less_time_than_a_handshake_takes_get_through_in_the_end() {
-    let time = Duration::from_millis(50);
-    let mut peer = slow_peer(time * 4, Secret::of(b"ours"), 2, true).await;
-    peer.one_by_one = true;
-    let mut tries = 0;
-    for _ in 0..2 {
-        let mut answered = false;
-        while !answered {
-            let input = futures::stream::iter([append()]);
-            let beating = async {
-                let mut answers = peer
-                    .stream_append(input, RPCOption::new(time))
-                    .await
-                    .unwrap();
-                answers.next().await
-            };
-            answered = matches!(timeout(time, beating).await, Ok(Some(Ok(Ok(None)))));
-            tries += 1;
-            assert!(tries < 100, "each try begins anew");
-        }
-    }
-    assert!(tries > 2, "the first had too little time");
+async fn a_call_that_is_given_up_leaves_the_connection_and_its_late_response_is_dropped() {
+    let pause = Duration::from_millis(50);
+    let peer = slow_peer(pause, Secret::of(b"ours"), 2, false, 2).await;
+    let request = WireAppend::from(append());
+    let late = peer.call::<_, WireAppended>(KIND_APPEND, &request, pause / 10);
+    assert!(late.await.is_err());
+    let next = peer.call(KIND_APPEND, &request, PEER_TIME_MAX).await;
+    assert!(matches!(next, Ok(WireAppended::All)));
 }

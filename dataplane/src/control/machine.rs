@@ -686,6 +686,7 @@ impl Machine {
             // The link sets these when it sends the heartbeat.
             clock_ms: None,
             refuses_acls: false,
+            round_trip_micros: 0,
         })
     }
 }

@@ -14,6 +14,7 @@ use control_api::frame::META_GROUP;
 use control_api::handshake::{Party, Role};
 use control_api::ids::Position;
 use control_api::image::MetadataImage;
+use control_api::latency;
 use control_api::level::{ClusterLevel, Level};
 use control_api::message::{ControlError, MetadataUpdate, Request, Response};
 use control_api::metadata_stream::MetadataStream;
@@ -118,7 +119,10 @@ impl Door for TokioDoor {
         spawn_local(task);
     }
 
-    async fn call(&self, request: Request) -> Result<Response, Failure> {
+    async fn call(&self, mut request: Request) -> Result<Response, Failure> {
+        if let Request::Heartbeat(heartbeat) = &mut request {
+            heartbeat.round_trip_micros = latency::micros(self.beats.leader_round_trip(META_GROUP));
+        }
         let (client, deadline) = match &request {
             Request::Heartbeat(_) => (&self.beats, HEARTBEAT_DEADLINE),
             Request::RegisterBroker(_) => (&self.client, REGISTER_DEADLINE),

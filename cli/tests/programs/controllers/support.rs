@@ -479,6 +479,7 @@ impl Broker {
             goodbye: false,
             clock_ms: Some(UNIX_EPOCH.elapsed().unwrap().as_millis() as i64),
             refuses_acls: false,
+            round_trip_micros: 0,
         }
     }
 

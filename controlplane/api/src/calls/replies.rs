@@ -7,6 +7,7 @@ use crate::groups::{GroupSummaries, StoredGroup};
 use crate::heartbeat::HeartbeatResponse;
 use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, TopicId};
 use crate::image::TopicRecord;
+use crate::latency::RoundTrip;
 use crate::message::{CommittedOffset, ControlError, NodeStatus, QuorumStatus, Response};
 use crate::mirror::MirrorStatus;
 use crate::offsets_topic::ChangedOffsets;
@@ -103,6 +104,7 @@ reply! { Registered { epoch, cluster_id } as Registration }
 reply! { Heartbeat(HeartbeatResponse) }
 reply! { Clock(Option<ClockBounds>) }
 reply! { Clocks(ClockStatus) }
+reply! { RoundTrips(Vec<RoundTrip>) }
 reply! { ProducerIds { first, count } as ProducerIdBlock }
 reply! { DiskChecked { is_older } as DiskCheck }
 reply! { Done(Results), len }

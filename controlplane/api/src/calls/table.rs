@@ -23,6 +23,7 @@ use crate::groups::parts::{GroupPage, PageStart};
 use crate::groups::{CoordinatorClaim, GroupChange, GroupSummaries, LogEnd, StoredGroup};
 use crate::heartbeat::HeartbeatWithoutClock;
 use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, Position, RegisteredBroker, TopicId};
+use crate::latency::RoundTrip;
 use crate::level::Level;
 use crate::message::{
     BrokerHeartbeat, CommittedOffset, ConfigChange, ControlError, NewPartitions, NewTopic,
@@ -88,6 +89,8 @@ calls! {
     /// A controller's part of what heartbeats do for the clocks of brokers. It is not stored.
     102 ReportClock { controller: u64, clock_ms: i64 } -> Option<ClockBounds>, META, Level::SAFE_DEFAULTS;
     103 DescribeClocks -> ClockStatus, META, Level::SAFE_DEFAULTS;
+    /// The round trips between the active controller and the other servers.
+    104 DescribeRoundTrips -> Vec<RoundTrip>, META, Level::SAFE_DEFAULTS;
     /// It is refused unless every controller and broker supports the level.
     35 RaiseFeatureLevel { level: Level, validate_only: bool } -> (), META, Level::FIRST;
 

@@ -1,10 +1,11 @@
-//! The idle connections to the controllers.
+//! The idle connections to the controllers, and their response times.
 //!
 //! A handshake or an exchange whose caller gives up finishes in the background, and leaves its
 //! connection here. Over a slow link, each call would otherwise spend its time on a new handshake.
 
 use super::Connection;
 use crate::frame::FrameError;
+use crate::latency::Latency;
 use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,7 +17,7 @@ use tokio::time::timeout;
 /// Both limits are per controller.
 const IDLE_MAX: usize = 8;
 const BACKGROUND_MAX: usize = 2;
-const BACKGROUND_TIME_MAX: Duration = Duration::from_secs(3);
+const BACKGROUND_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Clones share the connections.
 #[derive(Clone, Default)]
@@ -25,6 +26,7 @@ pub(super) struct Pool(Arc<Mutex<HashMap<String, Peer>>>);
 struct Peer {
     idle: Vec<Connection>,
     background: Arc<Semaphore>,
+    latency: Latency,
 }
 
 /// The result of an operation, with its connection, which is ready for the next request.
@@ -52,6 +54,15 @@ impl Pool {
         self.with_peer(address, |peer| peer.idle.clear());
     }
 
+    pub(super) fn latency(&self, address: &str) -> Latency {
+        self.with_peer(address, |peer| peer.latency.clone())
+    }
+
+    /// Zero until it is measured.
+    pub(super) fn round_trip(&self, address: &str) -> Duration {
+        self.latency(address).low().unwrap_or_default()
+    }
+
     /// Awaits the operation. If this future is dropped, the operation goes on in the background.
     pub(super) async fn finish<T: 'static>(
         &self,
@@ -73,6 +84,7 @@ impl Pool {
         action(peers.entry(address.to_owned()).or_insert_with(|| Peer {
             idle: Vec::new(),
             background: Arc::new(Semaphore::new(BACKGROUND_MAX)),
+            latency: Latency::default(),
         }))
     }
 }

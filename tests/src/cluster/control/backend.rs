@@ -170,6 +170,10 @@ impl Backend for SimBackend<'_> {
         }
     }
 
+    fn round_trips(&self) -> BTreeMap<u64, Duration> {
+        BTreeMap::new()
+    }
+
     async fn init_quorum(&self) -> Result<QuorumProgress, ControlError> {
         Ok(QuorumProgress::Done)
     }
