@@ -2,12 +2,12 @@
 
     __main__    chooses a suite, and writes its results even when it is interrupted
     suites/     one module for each of --table, --keyed, --against-kafka, --compaction, --security, --transactions, --balancing,
-                --tiering, --share, --mirror, --incidents and --published
+                --tiering, --share, --mirror, --incidents, --profiles and --published
     workloads   the table of workloads              ratios, chart, report   what is made of the results
     lab         which servers run, and on which cores and ports             servers   how each one starts, and its topics
     clients/    the programs that send the load     host, disk              CPU time and device writes during a run
     options     the flags that suites share         rounds, warm_up         interleaving, and Kafka's warm-up
-    store_delay adds latency to an object store     incidents/              the faults and clusters of --incidents
+    store_delay adds latency to an object store     incidents/              the faults, profiles and clusters of --incidents and --profiles
     external    a cluster that already runs         latency_chart           latency over time and by percentile
 
 Servers are started by the tests' launchers, so tests, tests/clients and tests/conformance must be on the module path."""

@@ -10,6 +10,7 @@ from driver.suites.compaction import Compaction
 from driver.suites.incidents import Incidents
 from driver.suites.keyed import Keyed
 from driver.suites.mirror import Mirror
+from driver.suites.profiles import Profiles
 from driver.suites.published import Published
 from driver.suites.security import Security
 from driver.suites.share import Share
@@ -31,6 +32,7 @@ SUITES: list[type[Suite]] = [
     Share,
     Mirror,
     Incidents,
+    Profiles,
     Published,
     Sweep,
     Temporary,

@@ -7,6 +7,7 @@ import fcntl
 import os
 import struct
 import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -32,24 +33,56 @@ def missing() -> str | None:
     return prerequisites.missing("mkfs.ext4", "mount")
 
 
+def detach(path: Path) -> None:
+    """Does not wait, because another mount namespace may have a copy of a loop device's mount, which keeps its image open."""
+    do("umount", "--lazy", path)
+
+
+@contextlib.contextmanager
+def with_slow_flushes(image: Path, view: Path, seconds: float) -> Iterator[Path]:
+    """Mounts a view of the image that takes this long for each flush."""
+    view.touch()
+    command = [sys.executable, str(Path(__file__).with_name("slow_flush.py")), str(image), str(view), str(seconds)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, start_new_session=True) as server:
+        try:
+            assert server.stdout and server.stdout.readline(), "slow flushes need FUSE"
+            try:
+                yield view
+            finally:
+                detach(view)
+        finally:
+            server.kill()
+            view.unlink()
+
+
 class Disk:
     """Mounted at `path` inside the `with` block. The image is sparse, and by default lies beside it."""
 
-    def __init__(self, path: Path, mebibytes: int = 2048, image: Path | None = None) -> None:
+    def __init__(self, path: Path, mebibytes: int = 2048, image: Path | None = None, flush_seconds: float = 0) -> None:
         self.path = path
         self.mebibytes = mebibytes
         self.image = image or path.with_name(f"{path.name}.image")
+        self.flush_seconds = flush_seconds
+        # The file behind the loop device.
+        self.device = self.image
+        self.stack = contextlib.ExitStack()
         self.has_failed = False
 
     def __enter__(self) -> Self:
         self.path.mkdir()
         do("mkfs.ext4", "-q", "-m0", "-E", "lazy_journal_init=1", self.image, f"{self.mebibytes}M")
-        self.mount()
+        with contextlib.ExitStack() as stack:
+            if self.flush_seconds:
+                view = self.path.with_name(f"{self.path.name}.view")
+                self.device = stack.enter_context(with_slow_flushes(self.image, view, self.flush_seconds))
+            self.mount()
+            self.stack = stack.pop_all()
         (self.path / "lost+found").rmdir()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.unmount()
+        with self.stack:
+            detach(self.path)
         self.image.unlink()
 
     def fail(self) -> None:
@@ -59,16 +92,15 @@ class Disk:
 
     def remount(self) -> None:
         """After `fail`, this leaves what a power loss would. No process may have a file open."""
-        self.unmount()
+        # The kernel releases the files of an io_uring some time after its process has exited.
+        wait_until(lambda: subprocess.run(["umount", self.path], capture_output=True).returncode == 0, f"{self.path} to unmount")
         self.mount()
         self.has_failed = False
 
     def mount(self) -> None:
-        do("mount", "-o", "loop,noinit_itable", self.image, self.path)
-
-    def unmount(self) -> None:
-        # The kernel releases the files of an io_uring some time after its process has exited.
-        wait_until(lambda: subprocess.run(["umount", self.path], capture_output=True).returncode == 0, f"{self.path} to unmount")
+        # By default, ext4 flushes the device twice for each commit of its journal.
+        one_flush = ",journal_async_commit,data=writeback" if self.flush_seconds else ""
+        do("mount", "-o", f"loop,noinit_itable{one_flush}", self.device, self.path)
 
     def control(self, request: int, argument: int = 0) -> None:
         descriptor = os.open(self.path, os.O_RDONLY)
@@ -83,9 +115,9 @@ class Disk:
 class StallingDisk(Disk):
     """Its image is on a second file system. Freezing that one stalls the device but not the page cache."""
 
-    def __init__(self, path: Path, mebibytes: int = 2048) -> None:
+    def __init__(self, path: Path, mebibytes: int = 2048, flush_seconds: float = 0) -> None:
         self.backing = Disk(path.with_name(f"{path.name}.backing"), 2 * mebibytes)
-        super().__init__(path, mebibytes, self.backing.path / "image")
+        super().__init__(path, mebibytes, self.backing.path / "image", flush_seconds)
 
     def __enter__(self) -> Self:
         with contextlib.ExitStack() as stack:

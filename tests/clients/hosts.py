@@ -13,6 +13,7 @@ import sys
 from pathlib import Path
 
 ADDRESSES = "10.77.0."
+IPV6_ADDRESSES = "fd77::"
 BRIDGE = "bridge"
 CHAIN = "add chain bridge faults between { type filter hook forward priority 0 ; }"
 # Of sched.h.
@@ -43,13 +44,19 @@ def do(*command, **options):
 class Network:
     """Named hosts, each with an address."""
 
-    def __init__(self, hosts):
+    def __init__(self, hosts, ipv6=False):
+        """With `ipv6`, the links have no IPv4 addresses."""
+        self.addresses = IPV6_ADDRESSES if ipv6 else ADDRESSES
+        self.own_address = f"{self.addresses}254"
+        self.ipv6 = ipv6
         self.name = f"mr{os.getpid()}"
         self.hosts = list(hosts)
         # Pairs of hosts of which the first does not reach the second; by host, the percent lost and the milliseconds added in each direction.
         self.cut, self.losing, self.late = set(), {}, {}
         # By host, what delays its frames.
         self.delays = {}
+        # The rules and the delayed hosts of `spread`, which `heal` leaves alone.
+        self.lasting_rules, self.distant = [], set()
 
     def __enter__(self):
         try:
@@ -67,14 +74,18 @@ class Network:
             do("ip", "netns", "add", self.namespace(host))
             do("ip", "-n", self.namespace(host), "link", "set", "lo", "up")
         self.link("add", BRIDGE, "type", "bridge")
-        do("ip", "-n", self.namespace(BRIDGE), "address", "add", f"{ADDRESSES}254/24", "dev", BRIDGE)
+        self.add_address(BRIDGE, self.own_address, BRIDGE)
         self.link("set", BRIDGE, "up")
         for host in self.hosts:
             own = self.namespace(host)
             self.link("add", host, "type", "veth", "peer", "name", "eth0", "netns", own)
             self.link("set", host, "master", BRIDGE, "up")
-            do("ip", "-n", own, "address", "add", f"{self.address(host)}/24", "dev", "eth0")
+            self.add_address(host, self.address(host), "eth0")
             do("ip", "-n", own, "link", "set", "eth0", "up")
+
+    def add_address(self, host, address, device):
+        words = [f"{address}/64", "nodad"] if self.ipv6 else [f"{address}/24"]
+        do("ip", "-n", self.namespace(host), "address", "add", *words, "dev", device)
 
     def remove(self):
         """With a namespace go its links; those that a process is still in go with the process."""
@@ -88,7 +99,7 @@ class Network:
         return f"{self.name}-{host}"
 
     def address(self, host):
-        return f"{ADDRESSES}{self.hosts.index(host) + 1}"
+        return f"{self.addresses}{self.hosts.index(host) + 1}"
 
     def on(self, host):
         """What a command begins with to run on a host. It becomes the command, so the process id stays."""
@@ -109,13 +120,14 @@ class Network:
 
     def apply(self):
         """Has the bridge do what `cut`, `losing` and `late` say."""
-        rules = [f'iifname "{one}" oifname "{other}" drop' for one, other in sorted(self.cut)]
+        rules = [f'iifname "{one}" oifname "{other}" drop' for one, other in sorted(self.cut)] + self.lasting_rules
         for host, percent in sorted(self.losing.items()):
             rules += [f'{way} "{host}" numgen random mod 100 < {percent} drop' for way in ("iifname", "oifname")]
         script = ["add table bridge faults", "flush table bridge faults", CHAIN, *(f"add rule bridge faults between {rule}" for rule in rules)]
         do(*self.on(BRIDGE), "nft", "-f", "-", input="\n".join(script))
+        assert not self.distant & self.late.keys(), "a host has only one delay"
         for host in self.hosts:
-            if host in self.delays:
+            if host in self.delays and host not in self.distant:
                 self.remove_delay(host)
             if host in self.late:
                 self.insert_delay(host, self.late[host])
@@ -125,7 +137,29 @@ class Network:
         self.cut |= {pair for one in these for other in those for pair in ((one, other), (other, one))}
         self.apply()
 
-    def insert_delay(self, host, milliseconds):
+    def spread(self, sites, round_trip_ms, loss_percent):
+        """Puts groups of hosts at a distance from each other for good. The loss applies to each direction. Needs IPv4."""
+        assert not self.ipv6
+        for site in sites:
+            others = [host for other in sites if other != site for host in other]
+            sources = [self.address(host) for host in others]
+            for host in site:
+                self.insert_delay(host, round_trip_ms / 2, sources)
+                self.distant.add(host)
+                lost = f"numgen random mod 10000 < {round(100 * loss_percent)}"
+                self.lasting_rules.append(f'oifname "{host}" ip saddr {{ {", ".join(sources)} }} {lost} drop')
+        self.apply()
+
+    def drop_idle_connections(self, seconds):
+        """Gives each host a stateful firewall that forgets idle TCP connections between hosts, and then drops their packets."""
+        rule = f"iifname eth0 {'ip6' if self.ipv6 else 'ip'} saddr != {self.own_address} meta l4proto tcp ct state invalid drop"
+        table = f"table inet firewall {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}"
+        for host in self.hosts:
+            do(*self.on(host), "nft", "-f", "-", input=table)
+            for name, value in {"loose": 0, "timeout_established": seconds}.items():
+                do(*self.on(host), "tee", f"/proc/sys/net/netfilter/nf_conntrack_tcp_{name}", input=str(value))
+
+    def insert_delay(self, host, milliseconds, sources=()):
         """What was the host's link to the bridge gets another name; a new one takes its place, and frames are carried between the two."""
         near, far = f"n-{host}", f"f-{host}"
         self.link("set", host, "down", "nomaster", "name", far)
@@ -133,7 +167,11 @@ class Network:
         self.link("set", host, "master", BRIDGE, "up")
         for name in (near, far):
             self.link("set", name, "up")
-        self.delays[host] = subprocess.Popen([*self.on(BRIDGE), sys.executable, DELAY, near, far, str(milliseconds)], start_new_session=True)
+        # The priority keeps a busy machine from adding to the delay.
+        command = [*self.on(BRIDGE), "nice", "-n", "-15", sys.executable, DELAY, near, far, str(milliseconds), *sources]
+        self.delays[host] = subprocess.Popen(command, stdout=subprocess.PIPE, start_new_session=True)
+        with self.delays[host].stdout as output:
+            assert output.readline(), f"the delay of {host} did not start"
 
     def remove_delay(self, host):
         delay = self.delays.pop(host)

@@ -37,6 +37,15 @@ def seconds_without_writes(acks: Sequence[Ack], partitions: int, start: float, e
     return max(map(outage, range(partitions)))
 
 
+def resumed_at(acks: Sequence[Ack], partitions: int, start: float) -> float | None:
+    """When every partition had acknowledged a record that was sent after `start`, or None."""
+    first: dict[int, float] = {}
+    for ack in acks:
+        if ack.sent_at > start:
+            first[ack.record.partition] = min(ack.acked_at, first.get(ack.record.partition, math.inf))
+    return max(first.values()) if len(first) == partitions else None
+
+
 def p99_ms(acks: Sequence[Ack], start: float, end: float) -> int | None:
     """Covers the records sent in this interval, however late they were acknowledged."""
     waits = sorted(ack.acked_at - ack.sent_at for ack in acks if start <= ack.sent_at < end)

@@ -10,16 +10,19 @@ from pathlib import Path
 from typing import Any
 
 import real
-from chaos_nodes import BROKERS, CONTROLLERS, NODES, NUMBERS, HostedCluster, member
+from chaos_nodes import BROKERS, CLIENT_PORT, CONTROL_PORT, CONTROLLERS, NODES, NUMBERS, HostedCluster, member
 from confluent_kafka import ElectionType, KafkaException, admin
 from faulty_disk import Disk, StallingDisk
 from hosts import Network, do
 from launcher import forget_memory, wait_until
 
 from driver.clients import generator
+from driver.incidents.conditions import Conditions
+from driver.incidents.profiles import PLAIN, Profile
 from driver.report import progress
 
 WAIT_SECONDS_MAX = 180
+INTER_BROKER_PORT = 19092
 # Kafka's brokers and controllers share one range of ids.
 KAFKA_ID_OFFSETS = {"broker": 0, "controller": 100}
 # Six JVMs start for every incident, so they are tuned to start quickly.
@@ -29,9 +32,14 @@ JVM_OPTIONS = (*real.QUICK, "-XX:+UseSerialGC")
 class IncidentCluster(HostedCluster):
     """Runs Millrace. A node has a name such as "broker-1"."""
 
-    def __init__(self, network: Network, folder: Path) -> None:
+    def __init__(self, network: Network, folder: Path, conditions: Conditions, wait_seconds_max: int) -> None:
         super().__init__(network, folder, Path(generator.program()).parent)
-        self.disks = {node: (StallingDisk if node in BROKERS else Disk)(folder / node) for node in NODES}
+        self.conditions = conditions
+        self.profile = conditions.profile
+        self.wait_seconds_max = wait_seconds_max
+        # Each shard has its own journal and reserve.
+        sizes = {"mebibytes": 2048 * self.profile.shards, "flush_seconds": self.profile.flush_ms / 1000}
+        self.disks = {node: (StallingDisk if node in BROKERS else Disk)(folder / node, **sizes) for node in NODES}
         # Closing this ends the faults that last until the repair.
         self.faults = contextlib.ExitStack()
         self.topics: list[str] = []
@@ -40,6 +48,33 @@ class IncidentCluster(HostedCluster):
     def bootstrap(self) -> str:
         return ",".join(self.listen_address(*member(node)) for node in BROKERS)
 
+    def host(self, kind: str, number: int) -> str:
+        address = super().host(kind, number)
+        return f"[{address}]" if self.profile.ipv6 else address
+
+    def peer_host(self, kind: str, number: int) -> str:
+        """How other servers know this one."""
+        return f"host.{self.host(kind, number)}.test" if self.profile.dns else self.host(kind, number)
+
+    def controller_addresses(self) -> list[str]:
+        return [f"{self.peer_host('controller', number)}:{CONTROL_PORT}" for number in NUMBERS]
+
+    def flags(self, kind: str, number: int) -> dict[str, Any]:
+        flags = super().flags(kind, number)
+        if kind == "broker":
+            flags["shards"] = self.profile.shards
+        if kind == "broker" and self.profile.dns:
+            # Clients get addresses, so that DNS affects only the servers.
+            listeners = f"PLAINTEXT://{self.host(kind, number)}:{CLIENT_PORT},BROKERS://{{}}:{INTER_BROKER_PORT}"
+            flags |= {
+                "listen": None,
+                "listeners": listeners.format(self.host(kind, number)),
+                "advertised_listeners": listeners.format(self.peer_host(kind, number)),
+                "listener_security_protocol_map": "PLAINTEXT:PLAINTEXT,BROKERS:PLAINTEXT",
+                "inter_broker_listener_name": "BROKERS",
+            }
+        return flags
+
     def format_disks(self) -> None:
         """Millrace starts on empty directories."""
 
@@ -47,8 +82,9 @@ class IncidentCluster(HostedCluster):
         return f"controller-{self.raft_leader()}"
 
     def start(self, *nodes: str) -> None:
+        self.conditions.revive_dns()
         for node in nodes:
-            self.spawn(*member(node), prefix=self.network.on(node), new_session=True)
+            self.spawn(*member(node), prefix=self.conditions.prefixes[node], new_session=True)
 
     def send(self, how: signal.Signals, *nodes: str) -> None:
         for node in nodes:
@@ -62,6 +98,8 @@ class IncidentCluster(HostedCluster):
     def repair(self) -> None:
         self.faults.close()
         self.network.heal()
+        self.conditions.revive_dns()
+        self.conditions.resume_logs()
         for node, disk in self.disks.items():
             if disk.has_failed:
                 self.end(signal.SIGKILL, node)
@@ -98,7 +136,7 @@ class IncidentCluster(HostedCluster):
                 client.elect_leaders(ElectionType.PREFERRED).result()
             return False
 
-        wait_until(is_healthy, "three brokers, leaders and full ISRs", WAIT_SECONDS_MAX, 0.2)
+        wait_until(is_healthy, "three brokers, leaders and full ISRs", self.wait_seconds_max, 0.2)
 
 
 class KafkaIncidentCluster(IncidentCluster):
@@ -143,13 +181,18 @@ SYSTEMS = {"millrace": IncidentCluster, "kafka": KafkaIncidentCluster}
 
 
 @contextlib.contextmanager
-def running(system: str, scratch: Path) -> Iterator[IncidentCluster]:
-    """A new cluster. Inside the block, this thread is in a namespace that reaches every node."""
+def running(
+    system: str, scratch: Path, profile: Profile = PLAIN, wait_seconds_max: int = WAIT_SECONDS_MAX, logs: Path | None = None
+) -> Iterator[IncidentCluster]:
+    """A new cluster. Inside the block, this thread is in a namespace that reaches every node. Its logs end up in `logs`."""
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=scratch)))
-        network = stack.enter_context(Network(NODES))
+        network = stack.enter_context(Network(NODES, profile.ipv6))
         stack.enter_context(network.entered())
-        cluster = SYSTEMS[system](network, folder)
+        cluster = SYSTEMS[system](network, folder, Conditions(stack, profile, network, folder), wait_seconds_max)
+        if logs:
+            cluster.logs.mkdir(exist_ok=True)
+            stack.callback(shutil.copytree, cluster.logs, logs, dirs_exist_ok=True)
         for disk in cluster.disks.values():
             stack.enter_context(disk)
         stack.callback(discard_shared_memory, cluster)
@@ -161,7 +204,7 @@ def running(system: str, scratch: Path) -> Iterator[IncidentCluster]:
             cluster.wait_healthy()
             yield cluster
         except Exception:
-            progress("\n".join(cluster.log_tails(10)))
+            progress(f"the logs are in {logs}" if logs else "\n".join(cluster.log_tails(10)))
             raise
 
 

@@ -24,6 +24,8 @@ from driver.warm_up import Loads
 
 # The second p99 leaves out this much time after the start of a fault.
 REACTION_SECONDS = 5
+# These end one run, and not the suite.
+RUN_ERRORS = (AssertionError, KafkaException, OSError, subprocess.TimeoutExpired)
 
 
 class Incidents(Suite):
@@ -35,16 +37,12 @@ class Incidents(Suite):
         parser.only(list(INCIDENTS), "incident")
         parser.servers(list(clusters.SYSTEMS))
         parser.number("--rounds", 1, "runs for each server; the table lists all of them")
-        parser.number("--seconds", 20, "shortest duration of an incident", REACTION_SECONDS + 1)
-        parser.number("--seconds-max", 50, "an incident is extended up to this duration while a partition takes no writes")
-        parser.number("--lead-in-seconds", 4, "measured load before each incident")
+        self.add_timing(parser)
         parser.number("--warm-up-seconds", 10, "unmeasured load on each Kafka cluster", 0)
         add = parser.add_argument
         add("--from", dest="files", action="append", default=[], type=Path, metavar="JSON", help="only merge this file; may be repeated")
         add("--update", type=Path, metavar="PAGE", help="merge the results into this page's table, and into the JSON file beside it")
-        options = parser.parse_args(arguments)
-        if options.port:
-            parser.error("--port does not apply, because the servers have their own network namespaces")
+        options = self.parse_without_port(parser, arguments)
         if options.files and (options.only or options.server):
             parser.error("--from measures nothing, so it takes neither --only nor --server")
         options.results = {}
@@ -59,6 +57,17 @@ class Incidents(Suite):
             parser.error(obstacle)
         return options
 
+    def add_timing(self, parser: Parser) -> None:
+        parser.number("--seconds", 20, "shortest duration of an incident", REACTION_SECONDS + 1)
+        parser.number("--seconds-max", 50, "an incident is extended up to this duration while a partition takes no writes")
+        parser.number("--lead-in-seconds", 4, "measured load before each incident")
+
+    def parse_without_port(self, parser: Parser, arguments: list[str]) -> argparse.Namespace:
+        options = parser.parse_args(arguments)
+        if options.port:
+            parser.error("--port does not apply, because the servers have their own network namespaces")
+        return options
+
     def warm_up_loads(self, kafka: Kafka) -> Loads:
         """Each incident has a new cluster, which warms up under the measured load."""
         return {}
@@ -70,25 +79,28 @@ class Incidents(Suite):
         for name in unique(self.options.only or INCIDENTS):
             for _, system in interleaved(unique(self.options.server or clusters.SYSTEMS), self.options.rounds):
                 try:
-                    run = self.measure(system, INCIDENTS[name])
-                except (AssertionError, KafkaException, OSError, subprocess.TimeoutExpired) as error:
+                    with host.on_cores(host.CORES), clusters.running(system, self.lab.scratch) as cluster:
+                        run = self.measure(cluster, INCIDENTS[name], self.options.warm_up_seconds if system == "kafka" else 0)
+                except RUN_ERRORS as error:
                     run = {"error": f"{name}, {system}: {error}"}
                 self.runs.setdefault(name, {}).setdefault(system, []).append(run)
                 figures = "; ".join(f"{column} {page.cell([run], column)}" for column in page.COLUMNS)
                 report.progress(run.get("error") or f"{name}, {system}: {figures}")
 
-    def measure(self, system: str, incident: Incident) -> Run:
+    def measure(self, cluster: clusters.IncidentCluster, incident: Incident, warm_up_seconds: int = 0) -> Run:
         partitions = len(incident.assignment)
-        with host.on_cores(host.CORES), clusters.running(system, self.lab.scratch) as cluster, contextlib.ExitStack() as stack:
+        with contextlib.ExitStack() as stack:
             cluster.create_topics(list(page.ACKS), incident.assignment)
             cluster.wait_healthy()
             loads = [stack.enter_context(contextlib.closing(Load(cluster, topic, partitions, acks))) for topic, acks in page.ACKS.items()]
-            wait_until(lambda: all(load.is_served() for load in loads), "the first writes", clusters.WAIT_SECONDS_MAX, 0.2)
-            time.sleep(self.options.warm_up_seconds if system == "kafka" else 0)
+            wait_until(lambda: all(load.is_served() for load in loads), "the first writes", cluster.wait_seconds_max, 0.2)
+            time.sleep(warm_up_seconds)
             # A power loss must not take the files that an older cluster would have on disk.
             hosts.do("sync", "--file-system", *(disk.path for disk in cluster.disks.values()))
             time.sleep(self.options.lead_in_seconds)
             cluster.wait_healthy(preferred_leaders=True)
+            cluster.conditions.wait_for_firewall()
+            cluster.conditions.degrade()
 
             start = time.monotonic()
             incident.inject(cluster)
@@ -131,5 +143,8 @@ class Incidents(Suite):
             page.update(self.options.update, self.runs)
 
     def tables(self) -> str:
-        legend = f"Pairs are acks=all / acks=1. The p99 is of acks=all, before → from {REACTION_SECONDS} s after the fault began."
-        return f"{page.table(self.runs)}\n\n{legend}\n'>' means that writes had not resumed when the fault was repaired."
+        return f"{page.table(self.runs)}\n\n{self.legend()}"
+
+    def legend(self) -> str:
+        pairs = f"Pairs are acks=all / acks=1. The p99 is of acks=all, before → from {REACTION_SECONDS} s after the fault began."
+        return f"{pairs}\n'>' means that writes had not resumed when the fault was repaired."
