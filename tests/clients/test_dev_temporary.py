@@ -101,6 +101,19 @@ def test_a_crash_prints_the_logs_and_fails_but_a_stop_does_not(scratch, capfd, c
     assert list(scratch.iterdir()) == []
 
 
+def test_a_supervisor_copies_the_logs_and_ends_with_a_server_that_no_command_stopped(scratch, capfd):
+    with launched("--json", "--supervise") as dev:
+        cluster = json.loads(dev.stdout.readline())
+        output("dev", "kill", "controller", 1, "--data", cluster["data"])
+        output("dev", "start", "controller", 1, "--data", cluster["data"])
+        os.kill(int(Path(cluster["data"], "pids/broker-1").read_text()), signal.SIGKILL)
+        assert dev.wait(SECONDS_MAX) == 1
+    lines = capfd.readouterr().err.splitlines()
+    assert any(line.startswith("broker 1: ") and "broker started" in line for line in lines)
+    assert "broker 1 has ended, so the cluster stops" in lines[-1]
+    assert list(scratch.iterdir()) == []
+
+
 def test_it_ends_with_the_process_that_started_it(scratch):
     with launched(prefix=["sh", "-c", '"$@"; true', "sh"]) as parent:
         assert parent.stdout.readline().startswith("bootstrap: 127.0.0.1:")

@@ -260,6 +260,11 @@ impl Cluster {
         self.data.join("pids").join(member.file_name())
     }
 
+    /// Exists from when a command signals the member until it is started again.
+    pub(super) fn signalled_file(&self, member: Member) -> PathBuf {
+        self.pid_file(member).with_extension("signalled")
+    }
+
     pub(super) fn log_file(&self, member: Member) -> PathBuf {
         self.data.join("logs").join(member.file_name() + ".log")
     }

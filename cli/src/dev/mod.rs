@@ -19,6 +19,7 @@ mod startup;
 mod status;
 mod status_line;
 mod stop_request;
+mod supervisor;
 mod temporary;
 
 use crate::output::Format;

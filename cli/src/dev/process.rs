@@ -110,6 +110,8 @@ pub(super) fn spawn(cluster: &Cluster, member: Member, age: Age) -> Result<Proce
     replace_file(&cluster.pid_file(member), &pid, 0o666)?;
     let mut process = Process { member, child };
     process.wait_for_exec();
+    // Usually there is none.
+    let _ = fs::remove_file(cluster.signalled_file(member));
     Ok(process)
 }
 
@@ -201,6 +203,8 @@ pub(super) fn any_running(cluster: &Cluster) -> bool {
 
 /// Does nothing if the member is not running.
 pub(super) fn signal(cluster: &Cluster, member: Member, signal: Signal) -> Result<()> {
+    // A full disk must not prevent a stop. Without the file, a supervisor reports a failure.
+    let _ = fs::write(cluster.signalled_file(member), "");
     match running_pid(cluster, member).map(|pid| kill_process(pid, signal)) {
         None | Some(Ok(()) | Err(Errno::SRCH)) => Ok(()),
         Some(Err(error)) => Err(error).with_context(|| format!("cannot signal {member}")),

@@ -5,12 +5,13 @@ use super::health::{PortInUse, Startup};
 use super::layout::{BROKERS_MAX, Cluster, Kind, Member, PORT_MAX, quoted, replace_file};
 use super::process::{self, Age};
 use super::stop_request::StopRequest;
+use super::supervisor::Supervisor;
 use super::temporary::{self, Workspace};
 use super::{http, security, status_line};
 use crate::output::{self, Format};
 use crate::profile::{self, Profile};
 use anyhow::{Context, Result, bail, ensure};
-use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::builder::{BoolishValueParser, PossibleValuesParser, TypedValueParser};
 use clap::{Args, value_parser};
 use process_support::printable::printable_lines;
 use serde_json::json;
@@ -33,6 +34,9 @@ pub(super) struct Options {
     /// Run a small throw-away cluster: one controller, one shard, a free port and a temporary directory. It is deleted when this command or its parent ends, or with --detach by `dev stop`
     #[arg(long, conflicts_with = "data")]
     temporary: bool,
+    /// Copy the servers' logs to standard error, and stop with status 1 when a server ends, except by `dev kill` or `dev stop`. The container image sets this
+    #[arg(long, env = "MILLRACE_DEV_SUPERVISE", value_parser = BoolishValueParser::new())]
+    supervise: bool,
     /// The address on which the brokers accept clients, such as 0.0.0.0 in a container. Everything else stays on loopback. A restart needs it again [default: 127.0.0.1]
     #[arg(long, env = "MILLRACE_DEV_LISTEN", value_name = "HOST", value_parser = unless_empty::<Listen>)]
     listen: Option<Setting<Listen>>,
@@ -114,6 +118,8 @@ fn run_cluster(
     };
     options.apply(&mut cluster)?;
     prepare(&cluster)?;
+    let mut supervisor = options.supervise.then(|| Supervisor::new(&cluster));
+    let mut supervised = Ok(());
 
     let mut startup = Startup {
         cluster: &mut cluster,
@@ -132,20 +138,27 @@ fn run_cluster(
             return Err(error.context(format!("the cluster in {data} did not become healthy")));
         }
         drop(lock);
+        if let Some(supervisor) = &mut supervisor {
+            supervisor.copy_logs(&cluster);
+        }
         warn(&cluster);
         let printed = announce(&cluster, format);
         if options.detach {
             return printed;
         }
-        status_line::show(&cluster, &mut processes, stop, format);
+        supervised = status_line::show(&cluster, &mut processes, stop, supervisor.as_mut(), format);
     }
     let text = match stop.is_made() {
         true => "stopped\n",
         false => "stopped from elsewhere\n",
     };
     let has_crashed = cluster.temporary && !stop.is_made() && !temporary::is_destroyed(&cluster);
-    if stop.is_made() || cluster.temporary {
-        super::shut_down(&cluster)?;
+    if stop.is_made() || cluster.temporary || supervised.is_err() {
+        let stopped = super::shut_down(&cluster);
+        if let Some(supervisor) = &mut supervisor {
+            supervisor.copy_logs(&cluster);
+        }
+        supervised.and(stopped)?;
     }
     ensure!(!has_crashed, "all servers of the cluster have ended");
     ensure!(

@@ -4,8 +4,10 @@ use super::http;
 use super::layout::{Cluster, Kind};
 use super::process::{self, Process};
 use super::stop_request::StopRequest;
+use super::supervisor::Supervisor;
 use super::temporary;
 use crate::output::{self, Format};
+use anyhow::Result;
 use kafka_client::clock::now;
 use std::io::IsTerminal;
 use std::thread::sleep;
@@ -20,19 +22,24 @@ const TRAFFIC_METRICS: [&str; 2] = [
 /// Returns when a stop is requested or no process is left. A terminal gets one line that is rewritten every second, a file a new line
 /// every ten seconds. Write errors are ignored: losing the terminal must not leave the cluster without its supervisor.
 /// JSON has no status line. Nor has a temporary cluster's pipe, which a test may never read again.
+/// With a supervisor, it fails when a server ends unexpectedly.
 pub(super) fn show(
     cluster: &Cluster,
     processes: &mut Vec<Process>,
     stop: &StopRequest,
+    mut supervisor: Option<&mut Supervisor>,
     format: Format,
-) {
-    let terminal = format == Format::Text && std::io::stdout().is_terminal();
+) -> Result<()> {
+    // The copied logs would run into a line that is rewritten.
+    let terminal =
+        format == Format::Text && supervisor.is_none() && std::io::stdout().is_terminal();
     let has_line = terminal || (format == Format::Text && !cluster.temporary);
     let (seconds, start, end) = match terminal {
         true => (1, "\r\x1b[K", ""),
         false => (10, "", "\n"),
     };
     let mut previous = has_line.then(|| Traffic::sample(cluster));
+    let mut check = || supervisor.as_mut().map_or(Ok(()), |it| it.check(cluster));
     while !stop.is_made() && process::any_running(cluster) {
         sleep(POLL_PAUSE);
         processes.retain_mut(|process| {
@@ -42,6 +49,7 @@ pub(super) fn show(
             }
             !exited
         });
+        check()?;
         if let Some(previous) = &mut previous
             && now() - previous.time >= Duration::from_secs(seconds)
         {
@@ -54,6 +62,7 @@ pub(super) fn show(
     if terminal {
         let _ = output::write(b"\n");
     }
+    check()
 }
 
 /// The logs of a temporary cluster are deleted with it, so their ends are printed.

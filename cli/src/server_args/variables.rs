@@ -10,7 +10,7 @@ use std::ffi::OsString;
 const PREFIX: &str = "MILLRACE_";
 
 /// Variables that are no server flag: those of the log, of the client commands, and of the scripts that start servers.
-const OTHER_NAMES: [&str; 15] = [
+const OTHER_NAMES: [&str; 16] = [
     "BIN",
     "BOOTSTRAP",
     "CLIENT_PROFILE",
@@ -18,6 +18,7 @@ const OTHER_NAMES: [&str; 15] = [
     "DEV_ADVERTISE",
     "DEV_LISTEN",
     "DEV_NEW_DATA",
+    "DEV_SUPERVISE",
     "KEEP",
     "KILLS",
     "LOG",
