@@ -21,11 +21,15 @@ impl Relay {
         }
     }
 
-    pub(crate) async fn forward(&self, request: Request) -> Response {
+    /// `leader` is the address of the leader of the request's group, if it is known.
+    pub(crate) async fn forward(&self, request: Request, leader: Option<String>) -> Response {
         let client = match request {
             Request::Heartbeat(_) => &self.heartbeats,
             _ => &self.others,
         };
+        if leader.is_some() {
+            client.learn_leader(request.group(), leader);
+        }
         match client.call(request, DEADLINE).await {
             Ok(response) => response,
             Err(ClientError::Refused(error)) => Response::Error(error),

@@ -222,7 +222,11 @@ async fn requests(
                 let serving = async {
                     if is_relayed {
                         node.handlers.metrics.relayed_requests.inc();
-                        node.relay.forward(request).await
+                        let leader = match request.group() {
+                            META_GROUP => node.meta.leader_address(),
+                            _ => node.offsets.leader_address(),
+                        };
+                        node.relay.forward(request, leader).await
                     } else {
                         request.dispatch(&handlers).await
                     }

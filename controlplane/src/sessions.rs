@@ -280,7 +280,9 @@ impl Sessions {
         image.live_brokers().nth(1)?;
         let last = self.sessions.values().map(|it| it.last).max()?;
         let silence = now.saturating_sub(last);
-        let suspended = self.limit * 3 / 4..self.limit * SILENT_CLUSTER_SESSIONS_MAX;
+        let nearest = self.round_trips.values().min().copied().unwrap_or_default();
+        let silence_min = self.limit * 3 / 4 + nearest * SESSION_ROUND_TRIPS;
+        let suspended = silence_min..self.limit * SILENT_CLUSTER_SESSIONS_MAX;
         let has_successor = self.last_registration > Some(last);
         (suspended.contains(&silence) && !has_successor).then_some(silence)
     }

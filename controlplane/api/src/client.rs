@@ -500,7 +500,8 @@ impl ControlClient {
         leader.unwrap_or_else(|| self.next_address(previous))
     }
 
-    fn learn_leader(&self, group: u8, leader: Option<String>) {
+    /// The next call for the group goes there first.
+    pub fn learn_leader(&self, group: u8, leader: Option<String>) {
         let mut state = self.state();
         match leader {
             Some(leader) => state.leaders.insert(group, leader),
