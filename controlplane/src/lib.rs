@@ -51,4 +51,5 @@ mod settings;
 mod supervise;
 #[cfg(test)]
 mod testing;
+mod votes;
 mod watch;

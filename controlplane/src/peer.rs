@@ -14,7 +14,8 @@ use crate::raft::wire::{
     Message, Sender, WireAppend, WireAppended, WireSnapshotStart, WireTransfer, WireVote,
     WireVoteAnswer, WireVoteRequest,
 };
-use crate::raft::{Raft, Snapshot, SnapshotMeta, votes};
+use crate::raft::{Raft, Snapshot, SnapshotMeta};
+use crate::votes;
 use bytes::Bytes;
 use control_api::codec::Format;
 use control_api::frame::{Frame, FrameError};

@@ -19,7 +19,6 @@ pub(crate) mod snapshot;
 mod store_tests;
 pub(crate) mod timeouts;
 mod types;
-pub(crate) mod votes;
 pub mod wire;
 
 pub use log::read_payload;

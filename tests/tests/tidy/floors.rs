@@ -76,6 +76,7 @@ const FLOORS: [Floors; 7] = [
             "inspection",
             "watch",
             "peer",
+            "votes",
             "deaths",
             "backend",
             "settings",

@@ -33,7 +33,7 @@ async fn becomes_quiet(cluster: &Cluster, node: u64, limit: u64) {
 
 #[tokio::test]
 async fn a_single_controller_runs_no_raft_timer() {
-    // openraft's tick would fire every millisecond.
+    // A heartbeat timer would fire 200 times a second.
     let cluster = Cluster::start(1, &["--raft-heartbeat-ms", "5"]).await;
     becomes_quiet(&cluster, 1, 100).await;
 }

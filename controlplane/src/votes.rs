@@ -4,9 +4,9 @@
 //! refuses writes, so it is configured long. The short lease that keeps a follower from deposing a
 //! live leader is checked here instead. Safety depends on neither: every read asks a majority.
 
-use super::TypeConfig;
-use super::machine::Machine;
 use crate::group::Group;
+use crate::raft::TypeConfig;
+use crate::raft::machine::Machine;
 use openraft::error::RaftError;
 use openraft::raft::{VoteRequest, VoteResponse};
 
