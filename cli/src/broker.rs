@@ -3,6 +3,7 @@
 use crate::confirm::Confirmation;
 use crate::output::counted;
 use crate::server_args::{MonitoringArgs, Server};
+use crate::server_process::{self, FlushLogOnExit};
 use anyhow::{Context, ensure};
 use clap::{CommandFactory, Parser, Subcommand};
 use dataplane::broker::config::Settings;
@@ -69,9 +70,16 @@ pub fn main() -> ExitCode {
     };
     let monitoring = command_line.monitoring;
     process_support::logging::init("info,object_store=warn", monitoring.log_format);
-    warnings.log();
+    let _flush = FlushLogOnExit;
     process_support::scrapers::set_partition_metrics(monitoring.partition_metrics);
     abort_on_panic();
+    // A server's warnings must go through the log queue.
+    if command_line.command.is_none()
+        && let Err(error) = prepare_to_serve()
+    {
+        return Server::Broker.fail(&format!("{error:#}"), monitoring.log_format);
+    }
+    warnings.log();
     let result = match command_line.command {
         Some(Command::Check) => check::run(&command_line.settings),
         Some(Command::Smoke {
@@ -98,6 +106,12 @@ pub fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => Server::Broker.fail(&format!("{error:#}"), monitoring.log_format),
     }
+}
+
+fn prepare_to_serve() -> anyhow::Result<()> {
+    // Every thread must inherit the blocked signals, and the log's is the first.
+    ring::signals::termination().context("cannot install the signal handlers")?;
+    server_process::prepare()
 }
 
 fn strays(
@@ -134,9 +148,9 @@ fn strays(
 /// A panic is a bug of ours. One shard going on without another would serve a part of the partitions and look healthy, so the
 /// process ends; what was acknowledged is on disk.
 fn abort_on_panic() {
-    let default = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        default(panic);
+    std::panic::set_hook(Box::new(|panic| {
+        server_process::report_panic(panic);
+        process_support::logging::flush();
         std::process::abort();
     }));
 }

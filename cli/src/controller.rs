@@ -21,6 +21,7 @@ use self::args::{Command, CommandLine};
 pub(crate) use self::credentials::CredentialArgs;
 pub(crate) use self::optional::{Controllers, OptionalControllers};
 use crate::server_args::Server;
+use crate::server_process::{self, FlushLogOnExit};
 use clap::CommandFactory;
 use process_support::logging::LogFormat;
 use std::process::ExitCode;
@@ -43,6 +44,13 @@ pub fn main() -> ExitCode {
         _ => LogFormat::Text,
     };
     process_support::logging::init(LOG_FILTER_DEFAULT, log_format);
+    let _flush = FlushLogOnExit;
+    if matches!(command, Command::Serve(_)) {
+        std::panic::set_hook(Box::new(server_process::report_panic));
+        if let Err(error) = server_process::prepare() {
+            return Server::Controller.fail(&format!("{error:#}"), log_format);
+        }
+    }
     warnings.log();
     let ended = admin::block_on(command);
     ended.unwrap_or_else(|error| Server::Controller.fail(&format!("{error:#}"), log_format))

@@ -24,6 +24,7 @@ mod profile;
 pub mod program;
 mod quota;
 pub mod server_args;
+mod server_process;
 mod support_bundle;
 mod target;
 mod top;

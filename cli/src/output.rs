@@ -2,12 +2,19 @@
 
 use anyhow::{Context, Result, ensure};
 use controlplane::operator::Table;
+use process_support::output_queue::{Dropped, LineKind, OutputQueue};
 use process_support::printable::{Printable, printable_lines};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::fstat;
 use serde_json::Value;
 use std::fmt::{self, Display};
 use std::io::{ErrorKind, Write, stderr, stdout};
+use std::sync::OnceLock;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
+
+static STDOUT_QUEUE: OnceLock<OutputQueue> = OnceLock::new();
+/// Unset if stderr is the same file as stdout, so that the lines of both stay in order.
+static STDERR_QUEUE: OnceLock<OutputQueue> = OnceLock::new();
 
 /// The reader of stdout has exited, as `head` does. The command ends quietly.
 #[derive(Debug)]
@@ -76,7 +83,32 @@ impl Format {
     }
 }
 
+/// For a command that supervises servers: from now on, output that is not read is dropped.
+pub(crate) fn start_queues() -> Result<()> {
+    let report = |Dropped { lines, .. }| {
+        note(&format!("{} of output dropped", counted(lines, "line")));
+    };
+    let files = [fstat(stdout())?, fstat(stderr())?].map(|it| (it.st_dev, it.st_ino));
+    if files[0] != files[1] {
+        let queue = OutputQueue::start(stderr(), report).context("cannot start a thread")?;
+        STDERR_QUEUE.get_or_init(|| queue);
+    }
+    let queue = OutputQueue::start(stdout(), report).context("cannot start a thread")?;
+    STDOUT_QUEUE.get_or_init(|| queue);
+    Ok(())
+}
+
+/// Waits for queued output, but not for a stalled reader.
+pub(crate) fn flush() {
+    let queues = [STDOUT_QUEUE.get(), STDERR_QUEUE.get()];
+    queues.into_iter().flatten().for_each(OutputQueue::flush);
+}
+
 pub(crate) fn write(bytes: &[u8]) -> Result<()> {
+    if let Some(queue) = STDOUT_QUEUE.get() {
+        queue.push(LineKind::Info, bytes);
+        return Ok(());
+    }
     let mut stdout = stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(StdoutClosed.into()),
@@ -95,12 +127,19 @@ pub(crate) fn check_open() -> Result<()> {
 
 /// Prints a line on stderr. If that fails, there is nowhere left to report it.
 pub(crate) fn warn(text: impl Display) {
-    let _ = writeln!(stderr(), "{text}");
+    print_on_stderr(LineKind::Warning, text);
+}
+
+fn print_on_stderr(kind: LineKind, text: impl Display) {
+    match STDERR_QUEUE.get().or(STDOUT_QUEUE.get()) {
+        Some(queue) => queue.push(kind, format!("{text}\n").as_bytes()),
+        None => drop(writeln!(stderr(), "{text}")),
+    }
 }
 
 /// Prints a line on stderr, escaped and after the program's name.
 pub(crate) fn note(text: &str) {
-    warn(format!("millrace: {}", Printable(text)));
+    print_on_stderr(LineKind::Error, format!("millrace: {}", Printable(text)));
 }
 
 pub(crate) fn report(error: &anyhow::Error) {

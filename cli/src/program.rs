@@ -106,14 +106,16 @@ pub fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match run(cli, &sources) {
+    let status = match run(cli, &sources) {
         Ok(status) => status,
         Err(error) if error.is::<StdoutClosed>() => ExitCode::SUCCESS,
         Err(error) => {
             output::report(&error);
             ExitCode::FAILURE
         }
-    }
+    };
+    output::flush();
+    status
 }
 
 fn run(cli: Cli, sources: &Sources) -> anyhow::Result<ExitCode> {

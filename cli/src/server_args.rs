@@ -118,7 +118,8 @@ impl Server {
         if format == LogFormat::Json && tracing::enabled!(tracing::Level::ERROR) {
             tracing::error!("{program}: {message}");
         } else {
-            eprintln!("{program}: {}", Printable(&message.replace('\n', " ")));
+            let line = format!("{program}: {}", Printable(&message.replace('\n', " ")));
+            process_support::logging::write_error(&line);
         }
         ExitCode::FAILURE
     }

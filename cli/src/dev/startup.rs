@@ -72,6 +72,9 @@ fn unless_empty<T: FromStr<Err = String>>(text: &str) -> Result<Setting<T>, Stri
 
 pub(super) fn run(data: &Path, options: &Options, format: Format) -> Result<()> {
     let stop = StopRequest::watch(options.temporary && !options.detach)?;
+    if !options.detach {
+        output::start_queues()?;
+    }
     if !options.temporary {
         let created = fs::DirBuilder::new()
             .recursive(true)

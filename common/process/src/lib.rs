@@ -4,6 +4,7 @@ pub mod data_files;
 pub mod host_memory;
 pub mod log_levels;
 pub mod logging;
+pub mod output_queue;
 pub mod parse;
 pub mod printable;
 pub mod private;

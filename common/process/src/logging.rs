@@ -1,14 +1,18 @@
 //! Log output of brokers and controllers. Every message and field is escaped, so a client's text cannot forge a line or control a terminal.
+//!
+//! A command writes its lines at once. A server queues them, so that no thread waits for the log.
 
+use crate::output_queue::{Dropped, LineKind, OutputQueue};
 use crate::parse;
 use crate::printable::Printable;
 use std::fmt;
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal, Write};
+use std::sync::OnceLock;
 use tracing::level_filters::LevelFilter;
-use tracing::{Event, Subscriber};
+use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
-use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::registry::LookupSpan;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -40,6 +44,12 @@ const MOVED_MODULES: [&str; 10] = [
     "dataplane_partition::partition",
 ];
 
+/// The target of the lines about administrative changes. Denied requests are not among them,
+/// because any client could fill the space of the audit lines with those.
+const AUDIT_TARGET: &str = "control_api::audit";
+
+static QUEUE: OnceLock<OutputQueue> = OnceLock::new();
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum LogFormat {
     #[default]
@@ -55,12 +65,12 @@ pub fn init(default_filter: &str, format: LogFormat) {
     let (levels, handle) = reload::Layer::new(EnvFilter::new(&filter));
     let registry = tracing_subscriber::registry().with(levels);
     let output = tracing_subscriber::fmt::layer()
-        .with_writer(std::io::stderr)
+        .with_writer(Output)
         // Reporting a failed write would go to the same full disk, and panic.
         .log_internal_errors(false);
     match format {
         LogFormat::Text => {
-            let output = output.with_ansi(std::io::stderr().is_terminal());
+            let output = output.with_ansi(io::stderr().is_terminal());
             registry.with(output.fmt_fields(EscapedFields)).init();
         }
         LogFormat::Json => {
@@ -75,6 +85,72 @@ pub fn init(default_filter: &str, format: LogFormat) {
             %value,
             "MILLRACE_LOG: {problem}; write error, warn, info, debug, trace or off, or a list such as info,dataplane=debug"
         );
+    }
+}
+
+/// From now on, logging never blocks. The process must call [`flush`] before it ends.
+pub fn start_queue() -> io::Result<()> {
+    let queue = OutputQueue::start(io::stderr(), |Dropped { lines, audit_lines }| {
+        tracing::error!(
+            lines,
+            audit_lines,
+            "log lines were dropped: standard error was read too slowly, or could not be written"
+        );
+    })?;
+    assert!(QUEUE.set(queue).is_ok(), "a process has one log queue");
+    Ok(())
+}
+
+/// Waits for the queued lines, but not for a stalled reader.
+pub fn flush() {
+    if let Some(queue) = QUEUE.get() {
+        queue.flush();
+    }
+}
+
+/// Writes plain text behind the queued lines, whatever the filter and the format are.
+pub fn write_error(text: &str) {
+    // There is nowhere to report a failure.
+    let _ = LineWriter(LineKind::Error).write_all(format!("{text}\n").as_bytes());
+}
+
+pub(crate) fn dropped_lines(kind: LineKind) -> u64 {
+    QUEUE.get().map_or(0, |queue| queue.dropped(kind))
+}
+
+struct Output;
+
+impl MakeWriter<'_> for Output {
+    type Writer = LineWriter;
+
+    fn make_writer(&self) -> LineWriter {
+        LineWriter(LineKind::Info)
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> LineWriter {
+        LineWriter(match *event.level() {
+            _ if event.target() == AUDIT_TARGET => LineKind::Audit,
+            Level::ERROR => LineKind::Error,
+            Level::WARN => LineKind::Warning,
+            _ => LineKind::Info,
+        })
+    }
+}
+
+/// Each write is one whole line.
+struct LineWriter(LineKind);
+
+impl Write for LineWriter {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        match QUEUE.get() {
+            Some(queue) => queue.push(self.0, line),
+            None => io::stderr().write_all(line)?,
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 

@@ -3,6 +3,8 @@
 //!
 //! Names are those of every Prometheus client library, so that dashboards and alerts for any process fit.
 
+use crate::logging;
+use crate::output_queue::LineKind;
 use prometheus::core::{Collector, Desc};
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 use std::collections::HashMap;
@@ -72,6 +74,7 @@ impl ProcessCollector {
             Desc::new(name.to_owned(), help.to_owned(), labels, HashMap::new())
         };
         let mut descriptions = vec![describe(BUILD_INFO, BUILD_INFO_HELP, &["version"])?];
+        descriptions.push(describe(DROPPED_LINES, DROPPED_LINES_HELP, &["kind"])?);
         for (name, help, _) in FAMILIES {
             descriptions.push(describe(name, help, &[])?);
         }
@@ -82,17 +85,15 @@ impl ProcessCollector {
     }
 
     fn build_info(&self) -> MetricFamily {
-        let mut version = LabelPair::default();
-        version.set_name("version".to_owned());
-        version.set_value(self.version.to_owned());
-        let mut metric = gauge(1.0);
-        metric.set_label(vec![version]);
-        family(BUILD_INFO, BUILD_INFO_HELP, MetricType::GAUGE, metric)
+        let metric = labeled(gauge(1.0), "version", self.version);
+        family(BUILD_INFO, BUILD_INFO_HELP, MetricType::GAUGE, vec![metric])
     }
 }
 
 const BUILD_INFO: &str = "millrace_build_info";
 const BUILD_INFO_HELP: &str = "1, with the program's version as a label.";
+const DROPPED_LINES: &str = "millrace_log_lines_dropped_total";
+const DROPPED_LINES_HELP: &str = "Log lines that were dropped because standard error was read too slowly or could not be written. The kinds are audit, error, warning and info.";
 
 impl Collector for ProcessCollector {
     fn desc(&self) -> Vec<&Desc> {
@@ -100,7 +101,7 @@ impl Collector for ProcessCollector {
     }
 
     fn collect(&self) -> Vec<MetricFamily> {
-        let mut families = vec![self.build_info()];
+        let mut families = vec![self.build_info(), dropped_lines()];
         // A number that cannot be read is left out: better none than a wrong one.
         let numbers = FAMILIES.into_iter().zip(read());
         families.extend(numbers.filter_map(|((name, help, kind), number)| {
@@ -108,18 +109,39 @@ impl Collector for ProcessCollector {
                 MetricType::COUNTER => counter(number?),
                 _ => gauge(number?),
             };
-            Some(family(name, help, kind, metric))
+            Some(family(name, help, kind, vec![metric]))
         }));
         families
     }
 }
 
-fn family(name: &str, help: &str, kind: MetricType, metric: Metric) -> MetricFamily {
+fn dropped_lines() -> MetricFamily {
+    let metrics = Vec::from(LineKind::ALL.map(|kind| {
+        let lines = counter(logging::dropped_lines(kind) as f64);
+        labeled(lines, "kind", kind.name())
+    }));
+    family(
+        DROPPED_LINES,
+        DROPPED_LINES_HELP,
+        MetricType::COUNTER,
+        metrics,
+    )
+}
+
+fn labeled(mut metric: Metric, name: &str, value: &str) -> Metric {
+    let mut label = LabelPair::default();
+    label.set_name(name.to_owned());
+    label.set_value(value.to_owned());
+    metric.set_label(vec![label]);
+    metric
+}
+
+fn family(name: &str, help: &str, kind: MetricType, metrics: Vec<Metric>) -> MetricFamily {
     let mut family = MetricFamily::default();
     family.set_name(name.to_owned());
     family.set_help(help.to_owned());
     family.set_field_type(kind);
-    family.set_metric(vec![metric]);
+    family.set_metric(metrics);
     family
 }
 

@@ -1,4 +1,4 @@
-//! Being asked to stop: SIGTERM and SIGINT.
+//! Being asked to stop: SIGTERM and SIGINT. SIGHUP is no such request.
 
 use std::io;
 use std::ptr;
@@ -20,6 +20,15 @@ pub fn termination() -> io::Result<Termination> {
     } else {
         Err(io::Error::from_raw_os_error(error))
     }
+}
+
+/// Terminals and logrotate send SIGHUP, which would otherwise kill the process.
+pub fn ignore_hangup() -> io::Result<()> {
+    // SAFETY: SIG_IGN installs no handler, so no code runs on the signal.
+    if unsafe { libc::signal(libc::SIGHUP, libc::SIG_IGN) } == libc::SIG_ERR {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(())
 }
 
 impl Termination {
