@@ -1,6 +1,7 @@
 //! `/metrics`, `/healthz`, `/readyz` and `/readyz/in-sync`.
 
 use crate::handlers::Handlers;
+use crate::health::Health;
 use crate::metrics::{groups, topics};
 use crate::node::Node;
 use crate::offsets::view::GroupView;
@@ -33,14 +34,21 @@ pub(crate) async fn serve(
         node: node.clone(),
         series_max,
     }));
+    let health = Arc::new(Health::default());
     let router = Router::new()
         .route("/metrics", get(metrics).with_state(renderer))
-        .route("/healthz", get(healthz))
+        .route(
+            "/healthz",
+            get(healthz).with_state((node.clone(), health.clone())),
+        )
         .route("/readyz", get(readyz))
         .route("/readyz/in-sync", get(in_sync))
-        .with_state(node);
-    if let Err(error) = scrapers::serve(listener, connections, router).await {
-        error!(%error, "the metrics listener failed; restart the controller to serve metrics again");
+        .with_state(node.clone());
+    tokio::select! {
+        () = health.monitor(&node) => {}
+        Err(error) = scrapers::serve(listener, connections, router) => {
+            error!(%error, "the metrics listener failed; restart the controller to serve metrics again");
+        }
     }
 }
 
@@ -79,13 +87,18 @@ fn render(renderer: &Renderer, source: OffsetSource) -> prometheus::Result<Strin
 }
 
 /// The process works, with or without the others.
-async fn healthz(State(node): State<Arc<Node>>) -> impl IntoResponse {
+async fn healthz(State((node, health)): State<(Arc<Node>, Arc<Health>)>) -> impl IntoResponse {
+    let stuck = health.stuck();
     let groups = [
         node.meta.metrics().running_state,
         node.offsets.metrics().running_state,
     ];
     match groups.into_iter().collect::<Result<Vec<()>, _>>() {
-        Ok(_) => (StatusCode::OK, "ok\n".to_owned()),
+        Ok(_) if stuck.is_empty() => (StatusCode::OK, "ok\n".to_owned()),
+        Ok(_) => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            format!("stuck: {}\n", stuck.join(", ")),
+        ),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
     }
 }

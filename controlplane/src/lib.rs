@@ -22,6 +22,7 @@ mod descriptors;
 mod golden_tests;
 mod group;
 pub mod handlers;
+mod health;
 pub mod history;
 mod http;
 mod identity;

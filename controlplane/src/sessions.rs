@@ -287,6 +287,11 @@ impl Sessions {
         ahead.fold(now + CHECK_INTERVAL_MAX, Duration::min)
     }
 
+    /// When [`Sessions::dead`] last ran.
+    pub(crate) fn last_check(&self) -> Option<Duration> {
+        self.looked
+    }
+
     /// How long ago each broker was heard from, or granted its session.
     pub fn silences_ms(&self, now: Duration) -> Vec<(BrokerId, u64)> {
         let sessions = self.sessions.iter();

@@ -89,9 +89,15 @@ async fn metrics(Extension(renderer): Extension<mpsc::Sender<Job>>, scrape: Scra
 
 /// Whoever supervises the process may start another when this fails.
 async fn health(State(pages): State<Pages>) -> (StatusCode, &'static str) {
-    match pages.link.has_stuck_shards() {
-        true => (StatusCode::SERVICE_UNAVAILABLE, "a shard is stuck\n"),
-        false => (StatusCode::OK, "ok\n"),
+    if pages.link.is_link_stuck((pages.now)()) {
+        (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the controller client is stuck\n",
+        )
+    } else if pages.link.has_stuck_shards() {
+        (StatusCode::SERVICE_UNAVAILABLE, "a shard is stuck\n")
+    } else {
+        (StatusCode::OK, "ok\n")
     }
 }
 
@@ -165,6 +171,25 @@ mod tests {
             waited.expect("whoever serves the pages holds nobody else up");
             Vec::new()
         }
+    }
+
+    #[tokio::test]
+    async fn the_health_check_fails_while_the_controller_client_does_not_run() {
+        let registry = Registry::new();
+        let pages = Pages {
+            link: LinkMetrics::new(&registry).unwrap(),
+            registry,
+            in_service: Arc::default(),
+            opening: Arc::default(),
+            lease: Lease::default(),
+            now: || Instant(0).after_ms(60_000),
+        };
+        let is_healthy = async || health(State(pages.clone())).await.0 == StatusCode::OK;
+        assert!(is_healthy().await, "the broker is still starting");
+        pages.link.link_ran(Instant(0));
+        assert!(!is_healthy().await);
+        pages.link.link_ran(Instant(0).after_ms(55_000));
+        assert!(is_healthy().await);
     }
 
     #[test]

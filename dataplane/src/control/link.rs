@@ -176,7 +176,9 @@ impl<D: Door> Link<D> {
         link.door.spawn(link.clone().check_failed_leaders());
         link.door.spawn(link.clone().serve_inbox(parts.inbox));
         let stopped = async { link.stopped().await.map_err(LinkError::Stopped) };
-        select::either(stopped, link.watch_directory()).await
+        let ended = select::either(stopped, link.watch_directory()).await;
+        link.metrics.link_ended();
+        ended
     }
 
     async fn watch_directory(&self) -> Result<(), LinkError> {
@@ -254,6 +256,7 @@ impl<D: Door> Link<D> {
     async fn take_turns(self: Rc<Self>) {
         loop {
             self.step(Event::Turn);
+            self.metrics.link_ran(self.door.now());
             self.door.sleep_ms(TURN_MS).await;
         }
     }

@@ -4,8 +4,11 @@
 
 use super::machine::View;
 use crate::io::Instant;
+use crate::limits::SHARD_SILENT_MS_MAX;
 use crate::partition::lease::Lease;
 use prometheus::{Gauge, Histogram, HistogramOpts, IntCounter, IntGauge, Registry};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// From what a heartbeat takes on one machine to where it is given up.
 const BEAT_SECONDS: &[f64] = &[
@@ -26,6 +29,8 @@ pub struct LinkMetrics {
     shards_stuck: IntGauge,
     ahead: IntGauge,
     catching_up: IntGauge,
+    /// The [`Instant`] by which the link must run again. The maximum while it is not running.
+    deadline: Arc<AtomicU64>,
 }
 
 impl LinkMetrics {
@@ -89,6 +94,7 @@ impl LinkMetrics {
             divergences,
             lease_seconds,
             beat_seconds,
+            deadline: Arc::new(AtomicU64::new(u64::MAX)),
         })
     }
 
@@ -112,6 +118,20 @@ impl LinkMetrics {
 
     pub(crate) fn has_stuck_shards(&self) -> bool {
         self.shards_stuck.get() > 0
+    }
+
+    pub(crate) fn link_ran(&self, now: Instant) {
+        let deadline = now.after_ms(SHARD_SILENT_MS_MAX);
+        self.deadline.store(deadline.0, Ordering::Relaxed);
+    }
+
+    pub(super) fn link_ended(&self) {
+        self.deadline.store(u64::MAX, Ordering::Relaxed);
+    }
+
+    /// A stuck link sends no heartbeats, and detects no stuck shards.
+    pub(crate) fn is_link_stuck(&self, now: Instant) -> bool {
+        now.0 > self.deadline.load(Ordering::Relaxed)
     }
 
     pub(super) fn show_catching_up(&self, replicas: usize) {

@@ -79,6 +79,7 @@ const FLOORS: [Floors; 7] = [
             "deaths",
             "backend",
             "settings",
+            "health",
             "raft_timers",
             "supervise",
             "quorum",
