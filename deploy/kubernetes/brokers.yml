@@ -92,10 +92,10 @@ spec:
           command:
             - millrace-broker
             - --id=$(ORDINAL)
-            - --listen=0.0.0.0:9092
+            - --listen=[::]:9092
             - --advertise=$(POD).millrace-broker.$(NAMESPACE).svc:9092
             - --tail-dir=/run/millrace
-            - --metrics=0.0.0.0:10092
+            - --metrics=[::]:10092
             - --data=/var/lib/millrace/broker
           env:
             - name: MILLRACE_SECRET_FILE

@@ -80,9 +80,9 @@ spec:
             - millrace-controller
             - serve
             - --id=$(ORDINAL)
-            - --listen=0.0.0.0:12092
+            - --listen=[::]:12092
             - --peers=1=millrace-controller-1.millrace-controller:12092,2=millrace-controller-2.millrace-controller:12092,3=millrace-controller-3.millrace-controller:12092
-            - --metrics=0.0.0.0:11092
+            - --metrics=[::]:11092
             - --data=/var/lib/millrace/controller
           env:
             - name: MILLRACE_SECRET_FILE

@@ -216,7 +216,7 @@ def test_the_broker_accepts_an_internal_listener_with_sasl(protocol, tmp_path):
     for file, key in ((certificate.cert, "tls.crt"), (certificate.key, "tls.key"), (authority.cert, "ca.crt")):
         file.rename(file.with_name(key))
     flags = [flag.replace("/var/lib", str(tmp_path)).replace("/run/millrace", "none") for flag in flags]
-    flags = [re.sub(r"0\.0\.0\.0:\d+", "127.0.0.1:0", flag) for flag in flags]
+    flags = [re.sub(r"\[::\]:\d+", "127.0.0.1:0", flag) for flag in flags]
     flags += ["--controllers=127.0.0.1:12092", f"--secret-file={write_private(tmp_path / 'secret', b'x' * 32)}"]
     done = subprocess.run([current_programs() / name, "check", *flags], capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -374,6 +374,20 @@ def test_each_broker_has_its_own_service_and_address():
     assert bootstrap["metadata"]["annotations"] == {"dns": "kafka.test"}
     # No broker is ready while the controllers are down, and clients must still reach them.
     assert bootstrap["spec"]["publishNotReadyAddresses"]
+
+
+def test_pods_and_nodes_may_have_only_ipv6_addresses():
+    external = f"{EXTERNAL}, type: NodePort, overrides: {{'2': {{host: '2001:db8::2'}}}}"
+    objects = chart.render(f"listeners: {{external: {{{external}}}}}\nnetworkPolicy: {{enabled: true}}")
+    for rendered in (objects, chart.manifests()):
+        assert "0.0.0.0:" not in str(rendered)
+    assert "'::/0'" in str(objects["NetworkPolicy", "millrace-broker"])
+    (container,) = pod_of(objects["StatefulSet", "millrace-broker"])["spec"]["containers"]
+    for number in (1, 2):
+        command, variables = chart.expand(container, f"millrace-broker-{number}", number, "2001:db8::1")
+        command[command.index("millrace-broker")] = "echo"
+        printed = subprocess.check_output(command, env=variables | {"PATH": os.defpath}, text=True)
+        assert f",EXTERNAL://[2001:db8::{number}]:" in printed
 
 
 @pytest.mark.parametrize("peers", [[], [PROMETHEUS]])

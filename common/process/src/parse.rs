@@ -3,8 +3,9 @@
 //! Each accepts the forms that Kafka users type. An error says what is wrong with the value; the caller names the setting.
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
+use rustix::io::Errno;
 use std::fmt::Display;
-use std::net::Ipv6Addr;
+use std::net::{Ipv6Addr, UdpSocket};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
@@ -119,9 +120,11 @@ pub fn address(text: &str) -> Result<String, String> {
 }
 
 /// An address to listen on, as `HOST:PORT`. As in Kafka, an empty host means all interfaces.
+/// `[::]` takes both IPv6 and IPv4, and so means `0.0.0.0` on a kernel without IPv6.
 pub fn listen_address(text: &str) -> Result<String, String> {
     match host_and_port(text)? {
         ("", port) => Ok(format!("0.0.0.0:{port}")),
+        ("[::]", port) if lacks_ipv6() => Ok(format!("0.0.0.0:{port}")),
         (host, port) => Ok(format!("{host}:{port}")),
     }
 }
@@ -191,6 +194,11 @@ fn expand_home(path: PathBuf, home: Option<&Path>) -> Result<PathBuf, String> {
         }
         (None, _) => Ok(path),
     }
+}
+
+fn lacks_ipv6() -> bool {
+    let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0));
+    socket.is_err_and(|error| Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT))
 }
 
 fn split_id(text: &str) -> Option<(u64, &str)> {

@@ -65,7 +65,9 @@ impl Ring {
             .await?;
             let stream = TcpStream::from(descriptor);
             // A peer that is gone already has no address, and nobody waits for an answer.
-            if let Ok(address) = stream.peer_addr() {
+            if let Ok(mut address) = stream.peer_addr() {
+                // A listener on `[::]` sees an IPv4 client as `::ffff:a.b.c.d`.
+                address.set_ip(address.ip().to_canonical());
                 return Ok((self.adopt(stream.into()), address));
             }
         }

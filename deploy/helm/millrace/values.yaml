@@ -184,6 +184,7 @@ networkPolicy:
   # The external listener.
   externalClients:
     - ipBlock: {cidr: 0.0.0.0/0}
+    - ipBlock: {cidr: "::/0"}
   # The metrics ports, such as Prometheus.
   monitoring: []
   # The controllers' port, for pods that run millrace-controller commands.

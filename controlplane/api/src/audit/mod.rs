@@ -56,7 +56,7 @@ impl Actor {
     pub fn new(principal: &str, address: SocketAddr, client_id: &str) -> Self {
         Actor {
             principal: shorten(principal, NAME_CHARACTERS_MAX).into_owned(),
-            address,
+            address: SocketAddr::new(address.ip().to_canonical(), address.port()),
             client_id: shorten(client_id, NAME_CHARACTERS_MAX).into_owned(),
         }
     }

@@ -19,15 +19,15 @@ replicating during a rolling update that adds or removes the external listener.
 - millrace-broker
 - --id=$(ORDINAL)
 {{- if $external.enabled }}
-- --listeners={{ $internal.protocol }}://0.0.0.0:9092,EXTERNAL://0.0.0.0:9094
+- --listeners={{ $internal.protocol }}://[::]:9092,EXTERNAL://[::]:9094
 - --listener-security-protocol-map=EXTERNAL:{{ $external.protocol }}
 - --inter-broker-listener-name={{ $internal.protocol }}
 {{- include "millrace.tlsFlags" (list "external" "external" $external) }}
 {{- else if eq $internal.protocol "PLAINTEXT" }}
-- --listen=0.0.0.0:9092
+- --listen=[::]:9092
 - --advertise={{ $address }}
 {{- else }}
-- --listeners={{ $internal.protocol }}://0.0.0.0:9092
+- --listeners={{ $internal.protocol }}://[::]:9092
 - --advertised-listeners={{ $internal.protocol }}://{{ $address }}
 {{- end }}
 {{- include "millrace.tlsFlags" (list "internal" (lower $internal.protocol) $internal) }}
@@ -44,7 +44,7 @@ replicating during a rolling update that adds or removes the external listener.
 {{- end }}
 {{- include "millrace.tieredFlags" . }}
 - --tail-dir=/run/millrace
-- --metrics=0.0.0.0:10092
+- --metrics=[::]:10092
 - --data=/var/lib/millrace/broker
 {{- end }}
 
@@ -98,6 +98,7 @@ if [ "$ORDINAL" = {{ $id }} ]; then host={{ . | replace "{id}" $id }}; fi
 if [ "$ORDINAL" = {{ $id }} ]; then port={{ . }}; fi
 {{- end }}
 {{- end }}
+case $host in *:*) host="[$host]";; esac
 internal={{ .Values.listeners.internal.protocol }}://$POD.{{ .Release.Name }}-broker.$NAMESPACE.svc:9092
 exec "$@" "--advertised-listeners=$internal,EXTERNAL://$host:$port"
 {{- end }}

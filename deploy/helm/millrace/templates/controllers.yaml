@@ -2,8 +2,8 @@
 {{- range until (int .Values.controllers.replicas) }}
 {{- $peers = append $peers (printf "%d=%s" (add1 .) (include "millrace.controllerAddress" (list $ (add1 .)))) }}
 {{- end }}
-{{- $command := list "millrace-controller" "serve" "--id=$(ORDINAL)" "--listen=0.0.0.0:12092" (printf "--peers=%s" (join "," $peers))
-  "--metrics=0.0.0.0:11092" "--data=/var/lib/millrace/controller" }}
+{{- $command := list "millrace-controller" "serve" "--id=$(ORDINAL)" "--listen=[::]:12092" (printf "--peers=%s" (join "," $peers))
+  "--metrics=[::]:11092" "--data=/var/lib/millrace/controller" }}
 {{- $ports := list (dict "name" "control" "port" 12092) (dict "name" "metrics" "port" 11092) }}
 {{- include "millrace.servers" (dict
   "root" . "component" "controller" "values" .Values.controllers "servicePorts" $ports "ports" $ports "graceSeconds" 30
