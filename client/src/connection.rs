@@ -10,10 +10,11 @@ use crate::tls;
 use crate::transport::{self, Network, Pending, Transport};
 use crate::versions::Versions;
 use anyhow::{Context, Result, anyhow, ensure};
+use control_api::resolver::{CONNECT_DELAY, race};
 use monoio::buf::{IoBufMut, SliceMut};
 use monoio::io::{AsyncReadRent, AsyncWriteRentExt, OwnedReadHalf, OwnedWriteHalf, Splitable};
 use monoio::net::TcpStream;
-use monoio::time::timeout;
+use monoio::time::{sleep, timeout};
 use rustls::ClientConnection;
 use rustls::pki_types::ServerName;
 use std::cell::RefCell;
@@ -331,18 +332,17 @@ pub async fn connect(address: &str) -> Result<TcpStream> {
 
 /// Tries every address of the host: `localhost` often resolves to `::1` first.
 async fn connect_any(address: &str) -> Result<TcpStream> {
-    let mut failure = anyhow!("the host has no address");
-    for resolved in address.to_socket_addrs()? {
-        let connected = within(GREETING_TIME_MAX, TcpStream::connect_addr(resolved)).await;
-        match connected.and_then(|it| Ok(it?)) {
-            Ok(stream) => {
-                stream.set_nodelay(true)?;
-                return Ok(stream);
-            }
-            Err(error) => failure = error,
-        }
-    }
-    Err(failure)
+    let addresses = Vec::from_iter(address.to_socket_addrs()?);
+    let attempt =
+        |it| async move { Ok(within(GREETING_TIME_MAX, TcpStream::connect_addr(it)).await??) };
+    let raced = race(&addresses, attempt, || sleep(CONNECT_DELAY)).await;
+    let stream = raced.map_err(|mut errors| {
+        errors
+            .pop()
+            .unwrap_or_else(|| anyhow!("the host has no address"))
+    })?;
+    stream.set_nodelay(true)?;
+    Ok(stream)
 }
 
 pub async fn within<T>(wait: Duration, future: impl Future<Output = T>) -> Result<T> {

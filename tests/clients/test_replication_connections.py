@@ -13,6 +13,7 @@ import pytest
 import hosts
 from cluster import ROOT, free_port, wait_until
 from launcher import Launcher
+from secure_keys import write_private
 from wire import CREATE_TOPICS, NONE, Connection, array, batch, frame, header, i8, i16, i32, string
 
 PROGRAMS = Path(os.environ.get("MILLRACE_BIN", ROOT / "target" / "release"))
@@ -63,18 +64,19 @@ class Site(Launcher):
         connection.socket = socket.create_connection((self.address(f"b{number}"), self.port + number - 1), timeout=15)
         return connection
 
-    def create_topic(self):
-        """One partition that broker 1 leads and that needs both brokers for a write."""
+    def create_topic(self, name=TOPIC, assignments=((1, 2),)):
+        """By default one partition that broker 1 leads. A write needs both brokers."""
         configs = array(string("min.insync.replicas") + string("2"))
-        topic = string(TOPIC) + i32(-1) + i16(-1) + array(i32(0) + array(i32(1), i32(2))) + configs
+        partitions = (i32(number) + array(*map(i32, brokers)) for number, brokers in enumerate(assignments))
+        topic = string(name) + i32(-1) + i16(-1) + array(*partitions) + configs
         with self.connect(1) as connection:
             response = connection.exchange(header(CREATE_TOPICS, 2) + array(topic) + i32(10_000) + i8(0))
-        assert (response.take("i"), response.take("i"), response.string(), response.take("h")) == (0, 1, TOPIC, NONE)
+        assert (response.take("i"), response.take("i"), response.string(), response.take("h")) == (0, 1, name, NONE)
 
-    def assert_replicates(self):
+    def assert_replicates(self, name=TOPIC, leader=1):
         def acknowledged():
-            with self.connect(1) as connection:
-                return connection.produce(TOPIC, batch([b"v"]))[0] == NONE
+            with self.connect(leader) as connection:
+                return connection.produce(name, batch([b"v"]))[0] == NONE
 
         wait_until(acknowledged, "an acks=all write")
 
@@ -168,3 +170,60 @@ def test_a_leader_tries_every_address_of_a_name(site):
     site.start_broker(2, "--advertise", f"follower:{site.port + 1}")
     site.create_topic()
     site.assert_replicates()
+
+
+def test_streams_share_their_peers_addresses_and_one_probe(site):
+    if reason := hosts.missing():
+        pytest.skip(reason)
+    names, sources = site.data / "hosts", site.data / "nsswitch.conf"
+    sources.write_text("hosts: files\n")
+    mounts = f"mount --bind {names} /etc/hosts && mount --bind {sources} /etc/nsswitch.conf"
+    secret = f"--secret-file={write_private(site.data / 'secret', b'x' * 32)}"
+    with hosts.Network(["c", "b1", "b2"]) as site.network, site.network.entered():
+        names.write_text("".join(f"{site.address(name)} {name}\n" for name in ("b1", "b2")))
+        site.start_controller(secret)
+        for number, shards in ((1, 7), (2, 8)):
+            prefix = ["unshare", "--mount", "sh", "-c", f'{mounts} && exec "$@"', "sh", *site.on(f"b{number}")]
+            flags = {"advertise": f"b{number}:{site.port + number - 1}", "shards": shards, "memory": "4GiB", "tail_mib": 32 * shards}
+            site.spawn("broker", number, secret, prefix=prefix, tail_dir="none", pin="off", **flags)
+            site.wait_ready("broker", number)
+        site.create_topic()
+        site.assert_replicates()
+
+        names.write_text("")
+        # Broker 2 has never dialed broker 1, and most pairs of shards have no stream.
+        site.create_topic("back", [(2, 1)])
+        site.assert_replicates("back", leader=2)
+        site.create_topic("many", [(1, 2)] * 56)
+        site.assert_replicates("many")
+
+        def failures():
+            return site.metric("millrace_replication_connection_failures_total", cause="connect")
+
+        def attempts():
+            table = Path(f"/proc/{site.pid()}/net/snmp").read_text().splitlines()
+            columns, values = (line.split() for line in table if line.startswith("Tcp:"))
+            return int(values[columns.index("AttemptFails")])
+
+        site.kill("broker", 2)
+        wait_until(lambda: failures() >= 200, "the streams to fail", every=0.5)
+        before = failures(), attempts()
+        wait_until(lambda: failures() >= before[0] + 100, "the streams to fail again", every=0.5)
+        assert 0 < attempts() - before[1] < (failures() - before[0]) / 2
+
+
+def test_the_ipv6_wildcard_accepts_ipv4_also_on_a_kernel_without_ipv6(site):
+    if reason := hosts.missing():
+        pytest.skip(reason)
+    library = site.data / "no_ipv6.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("no_ipv6.c")], check=True)
+    secret = f"--secret-file={write_private(site.data / 'secret', b'x' * 32)}"
+    with hosts.Network(["c", "b1", "b2"]) as site.network, site.network.entered():
+        for kind, number, name, preload in (("controller", 1, "c", library), ("broker", 1, "b1", ""), ("broker", 2, "b2", library)):
+            address = site.listen_address(kind, number)
+            flags = {"listen": f"[::]:{address.split(':')[1]}", "metrics": f"[::]:{site.metrics_port(kind, number)}", "advertise": address}
+            site.spawn(kind, number, secret, prefix=site.on(name), environment={"LD_PRELOAD": str(preload)}, **flags)
+            site.wait_ready(kind, number)
+        site.create_topic()
+        site.assert_replicates()
+        assert "create_topic" in site.log() and "::ffff:" not in site.log()

@@ -7,6 +7,7 @@ use crate::task::line::Line;
 use crate::task::select;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use config_tables::topic_config::BATCH_BYTES_MAX;
+use control_api::resolver::{CONNECT_DELAY, race};
 use kafka_client::handshake::Handshake;
 use kafka_client::settings::Settings;
 use kafka_client::transport::{Pending, Transport};
@@ -224,17 +225,16 @@ impl<I: Io> Drop for Connection<I> {
 }
 
 async fn dial<I: Io>(io: &I, host: &str, port: u16) -> Result<I::Socket> {
-    let mut failure = anyhow!("the host has no address");
-    for address in within(io, CONNECT_MS_MAX, io.resolve(host, port)).await?? {
-        match within(io, CONNECT_MS_MAX, io.connect(address))
-            .await
-            .and_then(|it| Ok(it?))
-        {
-            Ok(socket) => return Ok(socket),
-            Err(error) => failure = error,
-        }
-    }
-    Err(failure)
+    let addresses = within(io, CONNECT_MS_MAX, io.resolve(host, port)).await??;
+    let attempt =
+        |address| async move { Ok(within(io, CONNECT_MS_MAX, io.connect(address)).await??) };
+    let delay = || io.sleep_until(io.now().after_ms(CONNECT_DELAY.as_millis() as u64));
+    let raced = race(&addresses, attempt, delay).await;
+    raced.map_err(|mut errors| {
+        errors
+            .pop()
+            .unwrap_or_else(|| anyhow!("the host has no address"))
+    })
 }
 
 async fn within<I: Io, T>(io: &I, ms: u64, work: impl Future<Output = T>) -> Result<T> {

@@ -8,7 +8,7 @@ use control_api::ids::BrokerId;
 
 use super::call_frame::{self, CallReader};
 use super::connect;
-use super::dial::AddressCache;
+use super::dial::Dialer;
 use super::failures::{Cause, FailureHistory, FailureLog};
 use super::handshake::Purpose;
 use super::link::{Link, Role, STABLE_MS};
@@ -27,7 +27,7 @@ struct Caller<I: Io> {
     shard: Rc<Shard<I>>,
     peer: BrokerId,
     queue: Rc<CallQueue>,
-    addresses: AddressCache,
+    dialer: Dialer,
     failures: FailureLog,
 }
 
@@ -40,7 +40,7 @@ pub async fn run<I: Io>(shard: Rc<Shard<I>>, history: FailureHistory) {
             shard: shard.clone(),
             peer,
             queue,
-            addresses: AddressCache::default(),
+            dialer: history.dialer.clone(),
             failures: FailureLog::new(Role::Caller, counter, history.clone()),
         };
         shard.io.spawn(caller.run());
@@ -69,7 +69,7 @@ impl<I: Io> Caller<I> {
     async fn connect_and_call(&self) {
         let (shard, io, peer) = (&self.shard, &self.shard.io, self.peer);
         // The peer takes the number modulo its own number of shards, which spreads the connections over them.
-        let opened = connect::open(shard, peer, shard.id.0, Purpose::Calls, &self.addresses);
+        let opened = connect::open(shard, peer, shard.id.0, Purpose::Calls, &self.dialer);
         let (stream, welcome, (host, port)) = match opened.await {
             Ok(opened) => opened,
             Err(error) => {

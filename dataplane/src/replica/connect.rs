@@ -1,13 +1,19 @@
 //! Opens an authenticated stream to another broker on the inter-broker listener, and detects when the metadata makes it obsolete.
 
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
 use control_api::ids::{BrokerId, Incarnation};
 
-use super::dial::AddressCache;
+use super::dial::{Dialer, Target};
 use super::handshake::{self, Admission, HandshakeError, Hello, Purpose, Welcome};
 use super::receiver::StreamError;
 use crate::connection::stream::Stream;
 use crate::io::Io;
 use crate::shard::Shard;
+
+/// The pause before a name that did not resolve is looked up again.
+const PREFETCH_RETRY_MS: u64 = 5_000;
 
 /// Connects to a shard of another broker and authenticates. Also returns the host and port that were dialed.
 pub(super) async fn open<I: Io>(
@@ -15,12 +21,12 @@ pub(super) async fn open<I: Io>(
     broker: BrokerId,
     to_shard: usize,
     purpose: Purpose,
-    addresses: &AddressCache,
+    dialer: &Dialer,
 ) -> Result<(Stream<I>, Welcome, (String, u16)), HandshakeError> {
     let image = shard.image();
     let peer = image.brokers.get(&broker);
     let ours = image.brokers.get(&shard.broker);
-    let (Some(_), Some(ours)) = (peer, ours) else {
+    let (Some(peer), Some(ours)) = (peer, ours) else {
         return Err(HandshakeError::NoAddress);
     };
     let security = &shard.security;
@@ -29,9 +35,7 @@ pub(super) async fn open<I: Io>(
         .ok_or_else(|| HandshakeError::NoListener(listener.clone()))?;
     let io = &shard.io;
     let cluster_id = &image.cluster_id;
-    let attempt = |address| async move {
-        let socket = io.connect(address).await;
-        let socket = socket.map_err(|error| HandshakeError::Connect(address, error))?;
+    let attempt = |socket, address| async move {
         let stream = match &security.replication_tls {
             None => Stream::plain(socket),
             Some(tls) => {
@@ -54,7 +58,47 @@ pub(super) async fn open<I: Io>(
         let welcome = handshake::offer(io, &stream, &hello, &admission).await?;
         Ok((stream, welcome, (host.to_owned(), port)))
     };
-    addresses.dial(io, (host, port), attempt).await
+    let target = Target {
+        broker,
+        incarnation: peer.incarnation,
+        host: host.to_owned(),
+        port,
+    };
+    dialer.dial(io, &target, attempt).await
+}
+
+/// Resolves each broker process's name once, before any stream needs it. A failover opens streams
+/// to brokers that this one may never have dialed, and DNS may have failed with the same host.
+pub(super) async fn prefetch_addresses<I: Io>(shard: Rc<Shard<I>>) {
+    let io = &shard.io;
+    let listener = &shard.security.inter_broker.name;
+    let mut resolved = BTreeMap::new();
+    loop {
+        let seen = shard.metadata.changed.generation();
+        let pending = shard.with_image(|image| {
+            let peers = image.live_brokers().filter(|it| it.id != shard.broker);
+            let pending = peers.filter(|it| resolved.get(&it.id) != Some(&it.incarnation));
+            Vec::from_iter(pending.filter_map(|peer| {
+                let (host, port) = image.endpoint(peer.id, listener)?;
+                Some((peer.id, peer.incarnation, host.to_owned(), port))
+            }))
+        });
+        let lookups = pending
+            .iter()
+            .map(|(_, _, host, port)| io.resolve(host, *port));
+        let results = futures::future::join_all(lookups).await;
+        for ((id, incarnation, ..), result) in pending.iter().zip(&results) {
+            if result.is_ok() {
+                resolved.insert(*id, *incarnation);
+            }
+        }
+        // Streams report a name that does not resolve.
+        if results.iter().any(Result::is_err) {
+            io.sleep_until(io.now().after_ms(PREFETCH_RETRY_MS)).await;
+        } else {
+            shard.metadata.changed.changed_since(seen).await;
+        }
+    }
 }
 
 /// Until another process than this one registers under the broker's id. One that ends while it is cut off says nothing on its connections,

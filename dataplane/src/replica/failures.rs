@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use control_api::ids::BrokerId;
 use prometheus::IntCounterVec;
 
+use super::dial::Dialer;
 use super::link::{Role, STABLE_MS};
 use super::receiver::StreamError;
 use crate::connection::frame::FrameError;
@@ -78,14 +79,18 @@ impl Cause {
 /// The recent failures of all shards, which share a rate limit; a stream may also fail on one shard and recover on another. It is
 /// locked only when a connection fails or has just been opened.
 #[derive(Clone, Default)]
-pub struct FailureHistory(Arc<Mutex<SeriesByPeer>>);
+pub struct FailureHistory {
+    series: Arc<Mutex<SeriesByPeer>>,
+    /// Knows the peers that cannot be reached at present.
+    pub(super) dialer: Dialer,
+}
 
 /// The peer is `None` unless it is a registered broker, which bounds the map and the labels.
 type SeriesByPeer = BTreeMap<(Role, Option<BrokerId>), Series>;
 
 impl FailureHistory {
     fn lock(&self) -> MutexGuard<'_, SeriesByPeer> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.series.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

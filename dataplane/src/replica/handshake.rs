@@ -17,6 +17,7 @@ use control_api::secured::SecretSource;
 use control_api::tls::KeyExchange;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use wire::Reader;
 
 use super::failures::Cause;
@@ -114,6 +115,9 @@ pub enum HandshakeError {
     Transport(SocketAddr, TlsError),
     #[error("cannot connect to {0}: {1}")]
     Connect(SocketAddr, io::Error),
+    /// A failure to resolve or connect, which all streams to the peer share.
+    #[error(transparent)]
+    Unreachable(Arc<HandshakeError>),
     #[error("the handshake failed: {0}")]
     Io(#[from] io::Error),
     #[error("invalid handshake: {0}")]
@@ -148,6 +152,7 @@ impl HandshakeError {
             Self::Transport(_, TlsError::Protocol(_)) => Cause::Authentication,
             Self::Transport(..) => Cause::Handshake,
             Self::Connect(..) => Cause::Connect,
+            Self::Unreachable(error) => error.cause(),
             Self::Io(_) | Self::Ended | Self::TimedOut => Cause::Handshake,
             Self::Protocol(_) => Cause::Protocol,
             Self::Secret | Self::Tls(_) | Self::Method | Self::Unprotected => Cause::Authentication,

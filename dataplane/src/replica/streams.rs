@@ -17,7 +17,7 @@ use control_api::partitions::{InSyncChange, InSyncRefusal};
 
 use super::adding::AddingLookup;
 use super::connect;
-use super::dial::AddressCache;
+use super::dial::Dialer;
 use super::failures::{Cause, FailureHistory, FailureLog};
 use super::handshake::{HandshakeError, Purpose};
 use super::invariants;
@@ -64,6 +64,7 @@ struct Streams<I: Io> {
     /// There is another one.
     leads_more: Event,
     throttles: Throttles,
+    dialer: Dialer,
     failures: FailureLog,
     slow: Rc<SlowBrokers<I>>,
 }
@@ -107,6 +108,7 @@ pub async fn run<I: Io>(shard: Rc<Shard<I>>, history: FailureHistory, throttles:
         leads_more: Event::default(),
         slow: SlowBrokers::start(&shard.io, shard.broker),
         throttles,
+        dialer: history.dialer.clone(),
         failures: FailureLog::new(
             Role::Leader,
             shard.metrics.families.replicas.connection_failures.clone(),
@@ -122,6 +124,9 @@ pub async fn run<I: Io>(shard: Rc<Shard<I>>, history: FailureHistory, throttles:
         .with_label_values(&own)
         .set(0);
     shard.io.spawn(review(streams.clone()));
+    if shard.id.0 == 0 {
+        shard.io.spawn(connect::prefetch_addresses(shard.clone()));
+    }
     loop {
         let seen = shard.metadata.changed.generation();
         let newly_led = shard.newly_led.take();
@@ -590,7 +595,6 @@ async fn keep<I: Io>(
 ) {
     let io = streams.shard.io.clone();
     let (failures, peer) = (&streams.failures, Some(broker.id));
-    let addresses = AddressCache::default();
     let mut pause_ms = RECONNECT_MS_MIN;
     let mut silences: u32 = 0;
     loop {
@@ -601,7 +605,7 @@ async fn keep<I: Io>(
         sender.wanted().await;
         pause_ms = RECONNECT_MS_MAX.min(2 * pause_ms);
         let (shard, purpose) = (&streams.shard, Purpose::Replication);
-        match connect::open(shard, broker.id, to_shard, purpose, &addresses).await {
+        match connect::open(shard, broker.id, to_shard, purpose, &streams.dialer).await {
             Ok((_, welcome, _)) if welcome.shards != broker.shards.get() => {
                 streams.spread(&broker, welcome.shards);
                 continue;

@@ -5,13 +5,14 @@
 use std::cell::Cell;
 use std::future::pending;
 use std::rc::Rc;
+use std::sync::Arc;
 
-use control_api::ids::{BrokerEpoch, BrokerId};
+use control_api::ids::{BrokerEpoch, BrokerId, Incarnation};
 use control_api::image::PartitionRecord;
 use control_api::secured::SecretSource;
 use dataplane::connection::stream::Stream;
 use dataplane::io::{Buffer, Gather, Io};
-use dataplane::replica::dial::race;
+use dataplane::replica::dial::{Dialer, Target, race};
 use dataplane::replica::handshake::{self, Admission, HandshakeError, Hello, Purpose};
 use dataplane::replica::link::{Link, Role};
 use dataplane::replica::protocol::{Slot, ToFollower};
@@ -325,4 +326,42 @@ fn addresses_that_hang_or_refuse_do_not_hide_one_that_works() {
         Err(HandshakeError::Secret)
     ));
     assert!(matches!(dial(&[]), Err(HandshakeError::NoAddress)));
+}
+
+#[test]
+fn streams_share_the_probe_of_a_dead_peer_and_connect_together_when_it_returns() {
+    const STREAMS: usize = 100;
+    let simulation = Simulation::seeded(1);
+    let io = simulation.boot("leader");
+    let dialer = Dialer::default();
+    let target = Target {
+        broker: BrokerId(2),
+        incarnation: Incarnation([1; 16]),
+        host: address(PORT).ip().to_string(),
+        port: PORT,
+    };
+    let dial = || dialer.dial(&io, &target, |_, _| async { Ok(()) });
+    let dial_all_later = || {
+        let dialing = async {
+            io.sleep_until(io.now().after_ms(1_000)).await;
+            futures::future::join_all((0..STREAMS).map(|_| dial())).await
+        };
+        simulation.run(dialing).unwrap()
+    };
+    assert!(simulation.run(dial()).unwrap().is_err());
+
+    // Each attempt makes an error of its own.
+    let errors = Vec::from_iter(dial_all_later().into_iter().map(|result| match result {
+        Err(HandshakeError::Unreachable(error)) => error,
+        other => panic!("{other:?}"),
+    }));
+    assert!(errors.iter().all(|it| Arc::ptr_eq(it, &errors[0])));
+
+    let _listener = simulation.boot("follower").listen(address(PORT)).unwrap();
+    assert!(dial_all_later().iter().all(Result::is_ok));
+
+    // A handshake that hangs, as with one stuck shard, is no outage of the peer.
+    let hanging = dialer.dial(&io, &target, |_, _| pending::<Result<(), _>>());
+    let error = simulation.run(hanging).unwrap().unwrap_err();
+    assert!(!matches!(error, HandshakeError::Unreachable(_)), "{error}");
 }

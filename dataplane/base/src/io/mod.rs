@@ -10,7 +10,6 @@
 pub mod budget;
 pub mod objects;
 mod open_files;
-mod resolver;
 pub mod ring;
 pub mod workers;
 
@@ -199,7 +198,7 @@ pub trait Io: Clone + 'static {
         &self,
         listener: &Self::Listener,
     ) -> impl Future<Output = io::Result<(Self::Socket, SocketAddr)>>;
-    /// All addresses of a host, which is given by name or by address.
+    /// All addresses of a host, which is given by name or by address. While DNS fails, they are the last good ones.
     fn resolve(&self, host: &str, port: u16) -> impl Future<Output = io::Result<Vec<SocketAddr>>>;
     /// Connects to a peer. Whoever does not want to wait for the system to give up drops the future.
     fn connect(&self, address: SocketAddr) -> impl Future<Output = io::Result<Self::Socket>>;

@@ -11,13 +11,14 @@ use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use ::ring::{Listener, Reservation, Ring, Socket};
+use control_api::resolver;
 
 use super::open_files::{OpenFiles, RingFile};
+use super::workers;
 use super::{
     Buffer, Charge, ClockReading, ClusterClock, FilePosition, Gather, GatherPart, Instant, Io,
     OpenMode, Slice, VolumeBytes, WriteDurability, WriteLeases,
 };
-use super::{resolver, workers};
 
 /// The time on the clock of every ring, for threads that have none.
 pub fn now() -> Instant {
@@ -183,7 +184,8 @@ impl Io for RingIo {
     }
 
     async fn resolve(&self, host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
-        resolver::resolve(host, port).await
+        let sleep = |wait: Duration| self.sleep_until(now().after_ms(wait.as_millis() as u64));
+        resolver::resolve_host(host, port, sleep).await
     }
 
     async fn connect(&self, address: SocketAddr) -> io::Result<Socket> {
