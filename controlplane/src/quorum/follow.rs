@@ -20,14 +20,26 @@ use tracing::info;
 const LOOK: Duration = Duration::from_millis(500);
 /// A member that has heard of no leader for so long may be none any more: whoever was taken out is not told.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
+const PREFETCH_INTERVAL: Duration = Duration::from_secs(2);
 const ASK_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Keeps the addresses that this node connects to what the groups' members say.
 pub(crate) async fn learn_addresses(node: Arc<Node>) {
     tokio::join!(
         learn_addresses_of(&node, &node.meta),
-        learn_addresses_of(&node, &node.offsets)
+        learn_addresses_of(&node, &node.offsets),
+        prefetch_addresses(&node)
     );
+}
+
+/// A follower may first dial another in an election, and DNS may have failed with the leader's host.
+async fn prefetch_addresses(node: &Node) {
+    loop {
+        sleep(PREFETCH_INTERVAL).await;
+        for (_, member) in node.meta.metrics().membership_config.nodes() {
+            control_api::resolver::prefetch(&member.addr);
+        }
+    }
 }
 
 async fn learn_addresses_of<M: Machine>(node: &Node, group: &Group<M>) {

@@ -220,6 +220,9 @@ async fn learn_controllers(clients: [Rc<ControlClient>; 2], data: PathBuf, mut k
                 }
             }
         }
+        known
+            .iter()
+            .for_each(|it| control_api::resolver::prefetch(it));
         sleep(CONTROLLERS_LOOK).await;
     }
 }
