@@ -237,7 +237,8 @@ mod tests {
             ("shared.invalid:1", "127.0.0.1:1"),
             ("shared.invalid:2", "127.0.0.1:2"),
         ] {
-            assert_eq!(resolve(text).await.unwrap(), [expected.parse().unwrap()]);
+            let expected: SocketAddr = expected.parse().unwrap();
+            assert_eq!(resolve(text).await.unwrap(), [expected]);
         }
         assert!(resolve("shared.invalid").await.is_err());
     }
