@@ -94,6 +94,11 @@ impl Changes {
     }
 }
 
+/// Whether this module logs administrative changes. Denied requests are logged elsewhere.
+pub(crate) fn is_audit(target: &str) -> bool {
+    target.split("::").nth(1) == Some(AUDIT_MODULE)
+}
+
 /// For the audit log.
 impl fmt::Display for Changes {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -170,7 +175,7 @@ fn check_logger(name: &str) -> Result<(), String> {
             .bytes()
             .all(|it| it.is_ascii_alphanumeric() || b"_:".contains(&it));
     let is_own = OWN_CRATES.iter().any(|it| name.starts_with(it));
-    if name.split("::").nth(1) == Some(AUDIT_MODULE) {
+    if is_audit(name) {
         return Err("the audit log cannot be changed".to_owned());
     }
     match name == ROOT || is_path && is_own {

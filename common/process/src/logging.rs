@@ -44,10 +44,6 @@ const MOVED_MODULES: [&str; 10] = [
     "dataplane_partition::partition",
 ];
 
-/// The target of the lines about administrative changes. Denied requests are not among them,
-/// because any client could fill the space of the audit lines with those.
-const AUDIT_TARGET: &str = "control_api::audit";
-
 static QUEUE: OnceLock<OutputQueue> = OnceLock::new();
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -129,7 +125,7 @@ impl MakeWriter<'_> for Output {
 
     fn make_writer_for(&self, event: &Metadata<'_>) -> LineWriter {
         LineWriter(match *event.level() {
-            _ if event.target() == AUDIT_TARGET => LineKind::Audit,
+            _ if crate::log_levels::is_audit(event.target()) => LineKind::Audit,
             Level::ERROR => LineKind::Error,
             Level::WARN => LineKind::Warning,
             _ => LineKind::Info,

@@ -7,9 +7,10 @@ use std::rc::Rc;
 use control_api::ids::BrokerId;
 
 use super::call_frame::{self, CallReader};
+use super::cause::Cause;
 use super::connect;
 use super::dial::Dialer;
-use super::failures::{Cause, FailureHistory, FailureLog};
+use super::failures::{FailureHistory, FailureLog};
 use super::handshake::Purpose;
 use super::link::{Link, Role, STABLE_MS};
 use super::receiver::StreamError;

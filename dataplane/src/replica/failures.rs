@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use control_api::ids::BrokerId;
 use prometheus::IntCounterVec;
 
+use super::cause::Cause;
 use super::dial::Dialer;
 use super::link::{Role, STABLE_MS};
 use super::receiver::StreamError;
-use crate::connection::frame::FrameError;
 use crate::io::{Instant, Io};
 
 const WARN_INTERVAL_MS: u64 = 30_000;
@@ -25,56 +25,6 @@ const REPEATED_MS_MIN: u64 = 2_000;
 
 /// A failure after this long without one starts a new series.
 const SERIES_GAP_MS: u64 = 60_000;
-
-/// The `cause` label, ordered by how far the connection got.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Cause {
-    Resolve,
-    Connect,
-    Handshake,
-    Refused,
-    Authentication,
-    Protocol,
-    Closed,
-    Silent,
-}
-
-impl Cause {
-    pub fn of(error: &StreamError) -> Cause {
-        match error {
-            StreamError::Protocol(_)
-            | StreamError::Frame(FrameError::BadLength(_) | FrameError::UnexpectedTls) => {
-                Cause::Protocol
-            }
-            StreamError::Frame(_)
-            | StreamError::Io(_)
-            | StreamError::Closed
-            | StreamError::Moved
-            | StreamError::Replaced => Cause::Closed,
-            StreamError::Silent(_) => Cause::Silent,
-        }
-    }
-
-    fn label(self) -> &'static str {
-        match self {
-            Cause::Resolve => "resolve",
-            Cause::Connect => "connect",
-            Cause::Handshake => "handshake",
-            Cause::Refused => "refused",
-            Cause::Authentication => "authentication",
-            Cause::Protocol => "protocol",
-            Cause::Closed => "closed",
-            Cause::Silent => "silent",
-        }
-    }
-
-    fn is_abnormal(self) -> bool {
-        matches!(
-            self,
-            Cause::Authentication | Cause::Protocol | Cause::Silent
-        )
-    }
-}
 
 /// The recent failures of all shards, which share a rate limit; a stream may also fail on one shard and recover on another. It is
 /// locked only when a connection fails or has just been opened.

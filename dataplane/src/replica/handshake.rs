@@ -20,7 +20,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use wire::Reader;
 
-use super::failures::Cause;
+use super::cause::Cause;
 use super::protocol::{ProtocolError, VERSION};
 use crate::connection::stream::{Stream, TlsError};
 use crate::io::{Buffer, Gather, Io};

@@ -6,7 +6,8 @@ use std::rc::Rc;
 use control_api::ids::BrokerId;
 
 use super::callee::Callee;
-use super::failures::{Cause, FailureHistory, FailureLog};
+use super::cause::Cause;
+use super::failures::{FailureHistory, FailureLog};
 use super::handshake::{self, Admission, HandshakeError, Hello, Purpose, Welcome};
 use super::link::{Link, Role};
 use super::receiver::{self, StreamError};

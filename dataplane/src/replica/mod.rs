@@ -17,6 +17,7 @@ mod adding;
 mod call_frame;
 mod callee;
 pub mod caller;
+pub mod cause;
 mod connect;
 pub mod dial;
 pub mod divergence;

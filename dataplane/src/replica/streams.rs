@@ -16,9 +16,10 @@ use control_api::level::Level;
 use control_api::partitions::{InSyncChange, InSyncRefusal};
 
 use super::adding::AddingLookup;
+use super::cause::Cause;
 use super::connect;
 use super::dial::Dialer;
-use super::failures::{Cause, FailureHistory, FailureLog};
+use super::failures::{FailureHistory, FailureLog};
 use super::handshake::{HandshakeError, Purpose};
 use super::invariants;
 use super::leader::{Lags, Standing};
