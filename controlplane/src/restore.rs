@@ -2,7 +2,8 @@
 //!
 //! The result depends on the image files alone, so every controller that is given the same files gets the same state at the same
 //! log position. Backups of several controllers are from different times, and Raft cannot reconcile voters that have forgotten
-//! different entries, so the `offsets` state comes from one backup for all. The members of the quorum stay as they are.
+//! different entries, so the `offsets` state comes from one surviving controller or backup for all.
+//! The members of the quorum stay as they are.
 
 mod image;
 pub mod snapshot;
@@ -39,9 +40,8 @@ pub async fn restore(
         .await
         .with_context(|| format!("cannot read the meta group in {shown}"))?;
     let own = meta.state().image();
-    // A quorum that no broker has joined replaces controllers of which there is no backup.
     ensure!(
-        own.cluster_id == newest.cluster_id || (own.brokers.is_empty() && own.topics.is_empty()),
+        fits_cluster(own, &newest.cluster_id),
         "{shown} belongs to cluster {}, and {} to cluster {}",
         own.cluster_id,
         file.display(),
@@ -60,7 +60,7 @@ pub async fn restore(
             let own = StoppedGroup::open(&directory.group("offsets")).await;
             let own: StoppedGroup<OffsetsState> =
                 own.with_context(|| format!("cannot read the offsets group in {shown}"))?;
-            let (at, state) = read_offsets(backup, data).await?;
+            let (at, state) = read_offsets(backup, data, &newest.cluster_id).await?;
             let last = own.last();
             ensure!(
                 last.index <= at.index && last.term <= at.term,
@@ -103,14 +103,35 @@ pub async fn restore(
     ))
 }
 
+/// A quorum that no broker has joined replaces controllers of which there is no backup.
+fn fits_cluster(image: &MetadataImage, cluster_id: &str) -> bool {
+    image.cluster_id == cluster_id || (image.brokers.is_empty() && image.topics.is_empty())
+}
+
 /// The `offsets` state of a backup, and a position that is ahead of every voter's log.
-async fn read_offsets(backup: &Path, data: &Path) -> anyhow::Result<(Position, OffsetsState)> {
+///
+/// The state includes every entry of the log, because a surviving follower may not know that its
+/// last entries were committed.
+async fn read_offsets(
+    backup: &Path,
+    data: &Path,
+    cluster_id: &str,
+) -> anyhow::Result<(Position, OffsetsState)> {
     let shown = backup.display();
     ensure!(
         fs::canonicalize(backup).ok() != fs::canonicalize(data).ok(),
         "--offsets-from must name a copy, not the directory that is being restored"
     );
     let directory = DataDirectory::open_for_restore(backup)?;
+    // The offsets are worth restoring even if the metadata beside them is corrupt.
+    if let Ok(meta) = StoppedGroup::<MetaState>::open(&directory.group("meta")).await {
+        let image = meta.state().image();
+        ensure!(
+            fits_cluster(image, cluster_id),
+            "{shown} belongs to cluster {}, and the images to cluster {cluster_id}",
+            image.cluster_id
+        );
+    }
     let group = StoppedGroup::<OffsetsState>::open(&directory.group("offsets")).await;
     let group = group.with_context(|| format!("cannot read the offsets group in {shown}"))?;
     Ok((image::position_after(group.last()), group.into_state()))

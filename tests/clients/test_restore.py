@@ -67,8 +67,17 @@ def copy_images(cluster, directory):
 
 
 def restore(cluster, directory, number):
-    """Runs the command as the documentation prints it."""
-    (command,) = re.findall(r"^ +(millrace restore .* --metadata .*)$", (ROOT / "docs/operate/backup.md").read_text(), re.MULTILINE)
+    return run_documented(r"^ +(millrace restore .* --metadata .*)$", cluster, directory, number)
+
+
+def copy_survivor(cluster, directory, number):
+    return run_documented(r"`(millrace backup .* --to newest-backup)`", cluster, directory, number)
+
+
+def run_documented(pattern, cluster, directory, number):
+    """Runs a command as the documentation prints it, on a controller's directory."""
+    (command,) = re.findall(pattern, (ROOT / "docs/operate/backup.md").read_text(), re.MULTILINE)
+    command = command.replace("/var/lib/millrace/controller", '"$CONTROLLER_DATA"')
     path = f"{cluster.binary('millrace-controller').parent}:{os.environ['PATH']}"
     environment = {**os.environ, "PATH": path, "CONTROLLER_DATA": str(cluster.data / f"controller-{number}")}
     return subprocess.run(["sh", "-c", command], cwd=directory, env=environment, capture_output=True, text=True, timeout=60, check=False)
@@ -226,3 +235,57 @@ def test_controllers_without_a_backup_are_rebuilt_from_a_broker(tmp_path):
         cluster.start("broker")
         assert write(cluster, "kept", b"after") == 1
         assert_stored(cluster, "kept", [b"before", b"after"])
+
+
+def test_the_survivor_of_three_controllers_restores_every_committed_offset(tmp_path, monkeypatch):
+    monkeypatch.setenv("MILLRACE_CONTROLLER_SNAPSHOT_LOG_BYTES", "4096")
+    with running_cluster(controllers=3, brokers=1) as cluster:
+        for topic in ("early", "late"):
+            create(cluster, topic, [[1]])
+            write(cluster, topic, b"before")
+        commit(cluster, "early", 1)
+        leader = cluster.raft_leader("offsets")
+        survivor, lost = (number for number in controllers(cluster) if number != leader)
+        snapshot = cluster.data / f"controller-{survivor}" / "offsets" / "snapshot"
+        wait_until(lambda: [commit(cluster, "late", 1) for _ in range(20)] and snapshot.exists(), "a snapshot of the offsets")
+
+        # From now on a commit needs the survivor. It takes no more snapshots, so the last commit is only in its log.
+        monkeypatch.delenv("MILLRACE_CONTROLLER_SNAPSHOT_LOG_BYTES")
+        cluster.restart("controller", survivor)
+        cluster.kill("controller", lost)
+        before = snapshot.read_bytes()
+        commit(cluster, "late", 77)
+        cluster.kill("controller", survivor)
+        cluster.kill("controller", leader)
+        assert snapshot.read_bytes() == before
+        wait_until(lambda: b"late" in (cluster.data / "broker-1" / "metadata.image").read_bytes(), "the image to be stored")
+        cluster.kill("broker")
+
+        done = copy_survivor(cluster, tmp_path, survivor)
+        assert done.returncode == 0, done.stderr
+        for number in controllers(cluster):
+            shutil.rmtree(cluster.data / f"controller-{number}")
+        start(cluster, "controller", controllers(cluster))
+        for number in controllers(cluster):
+            cluster.wait_ready("controller", number)
+        stop(cluster, "controller", controllers(cluster))
+        copy_images(cluster, tmp_path)
+        for number in controllers(cluster):
+            done = restore(cluster, tmp_path, number)
+            assert done.returncode == 0, done.stderr
+        start(cluster, "controller", controllers(cluster))
+        cluster.start("broker")
+
+        assert (committed(cluster, "early"), committed(cluster, "late")) == (1, 77)
+        commit(cluster, "late", 78)
+        assert write(cluster, "late", b"after") == 1
+
+
+def test_the_offsets_of_another_cluster_are_refused(tmp_path):
+    with running_cluster(controllers=1, brokers=1) as other:
+        stop(other, "controller", [1])
+        assert copy_survivor(other, tmp_path, 1).returncode == 0
+    with running_cluster(controllers=1, brokers=1) as cluster:
+        stop(cluster, "controller", [1])
+        copy_images(cluster, tmp_path)
+        assert "newest-backup belongs to cluster" in restore(cluster, tmp_path, 1).stderr
