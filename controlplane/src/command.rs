@@ -22,7 +22,7 @@ use control_api::message::{
 use control_api::mirror::{ImportedOffsets, MirrorChange, NewMirroredTopic};
 use control_api::owners::OwnerReport;
 use control_api::partitions::{InSyncChange, Reassignment};
-use control_api::recovery::NewEpoch;
+use control_api::recovery::{NewEpoch, NewLogStart};
 use control_api::registration::RegistrationWithoutDisk;
 use control_api::replica_health::{DiskGeneration, ReplicaReports};
 use control_api::security::Endpoint;
@@ -141,6 +141,7 @@ pub enum MetaCommand {
         broker: RegisteredBroker,
         epochs: Vec<NewEpoch>,
     },
+    CommitLogStarts(Vec<NewLogStart>),
     MoveReplicas(Vec<AutomaticMove>),
     SetManualTopic {
         topic: TopicId,
@@ -192,6 +193,7 @@ formats! {
         150 SetEndpoints { broker: RegisteredBroker, endpoints: Vec<Endpoint> },
         151 ChangeStorage(StorageChange),
         152 BeginEpochs { broker: RegisteredBroker, epochs: Vec<NewEpoch> },
+        236 CommitLogStarts(Vec<NewLogStart>),
         153 MoveReplicas(Vec<AutomaticMove>),
         154 SetManualTopic { topic: TopicId, is_manual: bool },
         155 ChangeTiers { broker: RegisteredBroker, changes: Vec<TierChange> },
@@ -239,6 +241,7 @@ impl Command for MetaCommand {
             | MetaCommand::SetEndpoints { .. } => Level::SECURITY,
             MetaCommand::ChangeStorage(_) => Level::RESOURCE_LIMITS,
             MetaCommand::BeginEpochs { .. } => Level::RECOVERY,
+            MetaCommand::CommitLogStarts(_) => Level::SAFE_DEFAULTS,
             MetaCommand::MoveReplicas(_) | MetaCommand::SetManualTopic { .. } => Level::BALANCING,
             MetaCommand::ChangeTiers { .. }
             | MetaCommand::RenewStoreClaim(_)

@@ -28,6 +28,7 @@ use values::{
 
 mod backup;
 mod balancing;
+mod log_start;
 mod mirror;
 mod packed_ids;
 mod partial_failures;
@@ -104,7 +105,7 @@ fn every_version_of_everything_is_still_read() {
         [
             requests(),
             replica_health::requests(),
-            vec![safe_writes::request()],
+            vec![safe_writes::request(), log_start::request()],
             vec![Request::DescribeSettings],
             security::requests(),
             transactions::requests(),
@@ -161,7 +162,7 @@ fn every_version_of_everything_is_still_read() {
         [
             meta_commands(),
             replica_health::commands(),
-            vec![safe_writes::command()],
+            vec![safe_writes::command(), log_start::command()],
             security::commands(),
             vec![storage_health::acknowledge(90), recovery::command()],
             balancing::commands(),
@@ -213,6 +214,8 @@ fn every_version_of_everything_is_still_read() {
             share::ROSTERS,
             share::STATE,
             recovery::STATE,
+            log_start::STATE,
+            log_start::RESPONSE,
             balancing::STATE,
             partial_failures::STATE,
             safe_defaults::STATE,

@@ -6,10 +6,10 @@ use crate::command::MetaCommand;
 use crate::limits::IN_SYNC_CHANGES_PER_COMMAND;
 use crate::meta::MetaState;
 use control_api::calls::{
-    AlterPartitions, BeginEpochs, ChangeStorage, DescribeRecovery, DescribeReplicaHealth,
-    DescribeStorage, DiskCheck, ElectLeaders, FindEligibleReplicas, Handler, ListReassignments,
-    Outcome, PartitionsFailed, ReassignPartitions, ReportDiskGeneration, ReportReplicas,
-    ReportUnflushed,
+    AlterPartitions, BeginEpochs, ChangeStorage, CommitLogStarts, DescribeRecovery,
+    DescribeReplicaHealth, DescribeStorage, DiskCheck, ElectLeaders, FindEligibleReplicas, Handler,
+    ListReassignments, Outcome, PartitionsFailed, ReassignPartitions, ReportDiskGeneration,
+    ReportReplicas, ReportUnflushed,
 };
 use control_api::ids::BrokerId;
 use control_api::image::BrokerRecord;
@@ -203,6 +203,16 @@ impl<B: Backend> Handler<BeginEpochs> for Handlers<B> {
         }
         self.change_meta(MetaCommand::BeginEpochs { broker, epochs })
             .await
+    }
+}
+
+impl<B: Backend> Handler<CommitLogStarts> for Handlers<B> {
+    async fn handle(&self, CommitLogStarts(starts): CommitLogStarts) -> Outcome<CommitLogStarts> {
+        if starts.len() > REPORTS_MAX {
+            let text = format!("a request commits at most {REPORTS_MAX} log starts");
+            return Err(ControlError::InvalidRequest(text));
+        }
+        self.change_meta(MetaCommand::CommitLogStarts(starts)).await
     }
 }
 

@@ -335,6 +335,9 @@ impl MetaState {
             MetaCommand::BeginEpochs { broker, epochs } => {
                 or_error(recovery::begin_epochs(&mut change, *broker, epochs))
             }
+            MetaCommand::CommitLogStarts(starts) => {
+                recovery::commit_log_starts(&mut change, starts)
+            }
             MetaCommand::ChangeTiers { broker, changes } => {
                 or_error(tiering::change_tiers(&mut change, *broker, changes))
             }

@@ -10,7 +10,7 @@ use crate::partition::Partition;
 use crate::partition::routes::PartitionKey;
 use crate::partition::worklist::Task;
 use crate::shard::held::Held;
-use crate::shard::{Shard, watermarks};
+use crate::shard::{Shard, log_starts, watermarks};
 use crate::task::select;
 use control_api::calls::{DescribeReplicaHealth, ReportReplicas};
 use control_api::ids::{BrokerEpoch, LeaderEpoch, RegisteredBroker, TopicId};
@@ -127,6 +127,7 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
     let io = &shard.io;
     io.spawn(publish_watermarks(shard.clone()));
     io.spawn(disk::run(shard.clone()));
+    io.spawn(log_starts::run(shard.clone()));
     let mut reporter = Reporter::default();
     while !shard.stopping.get() {
         let seen = shard.hindered.generation();

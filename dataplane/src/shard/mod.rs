@@ -15,6 +15,7 @@ pub(crate) mod internal_client;
 mod lifecycle;
 pub(crate) mod load_report;
 pub mod log_sizes;
+mod log_starts;
 pub mod mesh;
 pub mod message;
 pub(crate) mod metadata_view;
@@ -253,6 +254,7 @@ impl<I: Io> Shard<I> {
             frame_memory,
             log_shared: parts.log_shared,
             foreign_appends: ForeignAppends::new(partitions.clone()),
+            new_epochs: NewEpochs::new(parts.io.clone(), partitions.uncommitted_deletions.clone()),
             partitions,
             placement: parts.placement,
             load_history: RefCell::default(),
@@ -270,7 +272,6 @@ impl<I: Io> Shard<I> {
             worklists: Rc::default(),
             opening: parts.opening,
             openings: Openings::default(),
-            new_epochs: NewEpochs::new(parts.io.clone()),
             health: Health::default(),
             watermarks: Watermarks::default(),
             opening_turns: OpeningTurns::new(logs_at_start),

@@ -14,8 +14,8 @@ use control_api::replica_health::REPORTS_MAX;
 
 use crate::io::{Instant, Io};
 use crate::log::Offset;
-use crate::partition::Partition;
 use crate::partition::routes::PartitionKey;
+use crate::partition::{LeaderDeletion, Partition, UncommittedDeletions};
 use crate::shard::peers::Peers;
 use crate::task::event::Event;
 use crate::task::log_limit::LogLimit;
@@ -43,6 +43,7 @@ pub(crate) struct NewEpochs<I: Io> {
     process: Cell<Option<RegisteredBroker>>,
     produce_deadline: Cell<Instant>,
     failure_lines: LogLimit,
+    deletions: Rc<UncommittedDeletions>,
 }
 
 struct Elected<I: Io> {
@@ -52,7 +53,7 @@ struct Elected<I: Io> {
 }
 
 impl<I: Io> NewEpochs<I> {
-    pub(super) fn new(io: I) -> Rc<Self> {
+    pub(super) fn new(io: I, deletions: Rc<UncommittedDeletions>) -> Rc<Self> {
         Rc::new(NewEpochs {
             io,
             queue: RefCell::default(),
@@ -60,6 +61,7 @@ impl<I: Io> NewEpochs<I> {
             process: Cell::new(None),
             produce_deadline: Cell::default(),
             failure_lines: LogLimit::default(),
+            deletions,
         })
     }
 
@@ -141,6 +143,19 @@ impl<I: Io> NewEpochs<I> {
                     elected.partition.completeness().note_begun(elected.epoch);
                     on_begun(elected.key);
                 }
+                EpochOutcome::BegunWithLogStart(start) => {
+                    let before = Offset(start).min(elected.partition.log_end());
+                    if elected.partition.log().log_start() < before {
+                        self.io.spawn(self.clone().delete(elected, before));
+                    } else {
+                        let epoch = elected.epoch;
+                        // A reassignment to one replica waits for this confirmation.
+                        let deletion = LeaderDeletion { epoch, before };
+                        self.deletions.add(elected.key, deletion);
+                        elected.partition.completeness().note_begun(epoch);
+                        on_begun(elected.key);
+                    }
+                }
                 EpochOutcome::Truncate(to) => self
                     .io
                     .spawn(self.clone().truncate(elected, Some(Offset(to)))),
@@ -165,6 +180,20 @@ impl<I: Io> NewEpochs<I> {
                 .and_then(|_| log.truncation().check_reaches(expected))
                 .is_err()
             {
+                self.io.sleep_until(self.io.now().after_ms(RETRY_MS)).await;
+            }
+        }
+        self.requeue(elected);
+    }
+
+    /// Applies a DeleteRecords that this replica has missed, and asks again.
+    async fn delete(self: Rc<Self>, elected: Elected<I>, before: Offset) {
+        let partition = &elected.partition;
+        if elected.is_waiting() {
+            tracing::info!(partition = %partition.identity(), %before, "the new leader deletes records that DeleteRecords removed from other replicas");
+            // The log reports its own failure.
+            let deleted = partition.follower().follow_deletion(before).await;
+            if !deleted.is_ok_and(|log_start| log_start >= before) {
                 self.io.sleep_until(self.io.now().after_ms(RETRY_MS)).await;
             }
         }

@@ -34,7 +34,7 @@ use crate::partitions::{
     ElectionRefusal, InSyncChange, InSyncRefusal, OngoingReassignment, Reassignment,
     ReassignmentRefusal,
 };
-use crate::recovery::{EpochOutcome, NewEpoch, PartitionRecovery};
+use crate::recovery::{EpochOutcome, NewEpoch, NewLogStart, PartitionRecovery};
 use crate::registration::{BrokerRegistration, RegistrationWithoutDisk};
 use crate::replica_health::{DiskGeneration, PartitionHealth, ReplicaReports, UnflushedReport};
 use crate::security::acl::{Acl, AclFilter};
@@ -128,6 +128,8 @@ calls! {
         -> Vec<PartitionHealth> [partitions.as_ref()?], META, Level::REPLICA_REPORTS;
     /// An elected leader serves a replicated partition only once this has succeeded. At most `REPORTS_MAX` partitions.
     48 BeginEpochs { broker: RegisteredBroker, epochs: Vec<NewEpoch> } -> Vec<EpochOutcome> [epochs], META, Level::RECOVERY;
+    /// A leader acknowledges DeleteRecords only once this has succeeded. At most `REPORTS_MAX` partitions.
+    124 CommitLogStarts(starts: Vec<NewLogStart>) -> Results [starts], META, Level::SAFE_DEFAULTS;
     /// Commits manifests and log starts of tiered partitions that the broker leads.
     53 ChangeTiers { broker: RegisteredBroker, changes: Vec<TierChange> } -> Results [changes], META, Level::TIERING;
     /// It is not stored.

@@ -4,7 +4,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 
 use super::chain::EpochChain;
 use crate::ids::{BrokerId, LeaderEpoch, TopicId};
-use crate::replica_health::LogSummary;
+use crate::replica_health::{LogPosition, LogSummary};
 use crate::sections::extensible;
 
 extensible! {
@@ -18,6 +18,9 @@ extensible! {
         3 lost_from: Option<i64>,
         /// The leader of the chain's last epoch has led without a break up to this epoch, and may have written in it without an entry.
         4 continued_to: Option<LeaderEpoch>,
+        /// From feature level 12 on: the offset below which DeleteRecords has deleted the records,
+        /// and the last epoch whose leader has confirmed that it lacks them.
+        5 log_start: Option<LogPosition>,
     }
 }
 
@@ -40,6 +43,18 @@ pub enum EpochOutcome {
     Truncate(i64),
     /// The broker does not lead the partition in that epoch.
     Stale,
+    /// Like `Begun`, but the leader must first delete its records below this offset. From feature
+    /// level 12 on.
+    BegunWithLogStart(i64),
+}
+
+/// A leader has deleted its records below `offset` for DeleteRecords. No later leader may serve them.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NewLogStart {
+    pub topic: TopicId,
+    pub partition: u32,
+    pub leader_epoch: LeaderEpoch,
+    pub offset: i64,
 }
 
 /// For operators: a partition that has no leader, or that has lost records in an unclean election.

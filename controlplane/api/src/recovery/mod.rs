@@ -8,4 +8,4 @@ mod messages;
 
 pub use self::chain::{EpochChain, EpochStart, LogEpochs};
 pub use self::leadership::{Event, Leadership, LogReport, Refusal};
-pub use self::messages::{EpochOutcome, NewEpoch, PartitionRecovery, RecoveryState};
+pub use self::messages::{EpochOutcome, NewEpoch, NewLogStart, PartitionRecovery, RecoveryState};

@@ -1,5 +1,6 @@
 //! Adds the epochs of new leaders to their partitions' chains.
 
+use super::log_start;
 use super::state::{leadership, valid_end, with_continuation};
 use crate::meta::{Change, brokers};
 use control_api::ids::{BrokerId, RegisteredBroker};
@@ -27,7 +28,7 @@ fn begin(change: &mut Change, broker: BrokerId, new: &NewEpoch) -> Option<EpochO
     let mut state = leadership(change.image, new.topic, &partition);
     (state.leader == Some(broker) && state.leader_epoch == epoch).then_some(())?;
     if state.chain.last_epoch() == Some(epoch) || state.replicas.len() == 1 {
-        return Some(EpochOutcome::Begun);
+        return Some(log_start::begun(&partition.recovery));
     }
     let follows_unclean_election = state.chain.last_epoch() < state.unclean_epoch;
     let continued_to = state
@@ -62,6 +63,8 @@ fn begin(change: &mut Change, broker: BrokerId, new: &NewEpoch) -> Option<EpochO
     if follows_unclean_election || lacked_holder {
         recovery.lost_from = Some(recovery.lost_from.map_or(valid_end, |it| it.min(valid_end)));
     }
+    log_start::note_new_epoch(&mut recovery, epoch, valid_end);
+    let outcome = log_start::begun(&recovery);
     change.integrity.store_recovery(place, recovery);
-    Some(EpochOutcome::Begun)
+    Some(outcome)
 }

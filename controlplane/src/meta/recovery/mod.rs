@@ -5,10 +5,12 @@
 mod election;
 mod epochs;
 mod incoming;
+mod log_start;
 mod state;
 
 pub(super) use self::election::{Unclean, record_divergence, settled};
 pub(super) use self::epochs::begin_epochs;
+pub(super) use self::log_start::commit_log_starts;
 use self::state::{leadership, with_leadership};
 use super::integrity::Integrity;
 use super::unpublished::{Partition, Unpublished};
@@ -104,6 +106,7 @@ pub(super) fn may_remove(
     removed: &[BrokerId],
 ) -> bool {
     leadership(image, topic, partition).may_remove(removed)
+        && log_start::may_remove(partition, removed)
 }
 
 /// The replicated partitions that have no leader, or an unacknowledged loss at a known offset.

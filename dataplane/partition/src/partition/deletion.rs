@@ -1,17 +1,20 @@
 //! Records that are deleted by request, before an offset: from the leader's log, and from those of all replicas that may lead next.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use control_api::ids::{BrokerId, LeaderEpoch};
 use wire::ErrorCode;
 
 use super::errors;
+use super::key::PartitionKey;
 use super::leader::LeaderRole;
 use super::leadership::Leadership;
 use super::watermark::Watermark;
 use crate::io::{Instant, Io};
 use crate::log::{Log, LogError, Offset, ReadError};
+use crate::task::event::Event;
 use crate::task::select;
 
 /// A hand-over waits at most this long for the successor to delete records.
@@ -26,6 +29,43 @@ pub(super) struct DeletionState {
     /// The same without what earlier leaders or retention may have deleted.
     requested: Cell<Offset>,
     successor: Cell<Option<SuccessorDeletion>>,
+    /// The newest deletion of this leader that the controllers have stored.
+    committed: Cell<Option<LeaderDeletion>>,
+}
+
+/// The leader of `epoch` has deleted the records below `before`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LeaderDeletion {
+    pub epoch: LeaderEpoch,
+    pub before: Offset,
+}
+
+/// The deletions of a shard that the controllers have yet to store. `shard/log_starts.rs` sends them.
+#[derive(Default)]
+pub struct UncommittedDeletions {
+    newest: RefCell<BTreeMap<PartitionKey, LeaderDeletion>>,
+    pub added: Event,
+}
+
+impl UncommittedDeletions {
+    pub fn add(&self, key: PartitionKey, deletion: LeaderDeletion) {
+        let mut newest = self.newest.borrow_mut();
+        let known = newest.entry(key).or_insert(deletion);
+        *known = deletion.max(*known);
+        self.added.notify();
+    }
+
+    pub fn list(&self) -> Vec<(PartitionKey, LeaderDeletion)> {
+        Vec::from_iter(self.newest.borrow().clone())
+    }
+
+    /// A newer deletion of the same partition stays.
+    pub fn remove(&self, key: PartitionKey, deletion: LeaderDeletion) {
+        let mut newest = self.newest.borrow_mut();
+        if newest.get(&key) == Some(&deletion) {
+            newest.remove(&key);
+        }
+    }
 }
 
 /// The log start that the successor of a hand-over must reach before it leads.
@@ -83,6 +123,29 @@ impl<I: Io> Deletion<'_, I> {
             }
             if self.leader.with_followers(|known| known.have_deleted(to)) != Some(false) {
                 return Ok(self.log.log_start());
+            }
+            self.leadership.deletions.changed_since(seen).await;
+        }
+    }
+
+    /// Whether later leaders will learn of this deletion from the controllers, or need not.
+    pub(super) fn is_committed(&self, deletion: LeaderDeletion) -> bool {
+        self.leadership.is_alone() || self.state.committed.get() >= Some(deletion)
+    }
+
+    pub fn note_committed(&self, deletion: LeaderDeletion) {
+        self.state.committed.update(|it| it.max(Some(deletion)));
+        self.leadership.deletions.notify();
+    }
+
+    pub(super) async fn wait_for_commit(&self, deletion: LeaderDeletion) -> Result<(), ErrorCode> {
+        loop {
+            let seen = self.leadership.deletions.generation();
+            if !self.leadership.is_serving() || self.leadership.epoch() != deletion.epoch {
+                return Err(ErrorCode::NotLeaderOrFollower);
+            }
+            if self.is_committed(deletion) {
+                return Ok(());
             }
             self.leadership.deletions.changed_since(seen).await;
         }

@@ -68,7 +68,7 @@ pub use self::adding_replicas::AddingReplicas;
 pub use self::cleaned_offsets::CleaningProgress;
 pub use self::compaction::Compaction;
 pub use self::completeness::Completeness;
-pub use self::deletion::Deletion;
+pub use self::deletion::{Deletion, LeaderDeletion, UncommittedDeletions};
 pub use self::follower::FollowerRole;
 pub use self::identity::PartitionIdentity;
 pub use self::leader::LeaderRole;

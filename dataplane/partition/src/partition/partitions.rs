@@ -7,6 +7,7 @@ use crate::metrics::tiering::TieringMetrics;
 use crate::metrics::transactions::TransactionMetrics;
 use crate::partition::answer_memory::AnswerMemory;
 use crate::partition::cut_gate::CutGate;
+use crate::partition::deletion::{LeaderDeletion, UncommittedDeletions};
 use crate::partition::inspection::Inspector;
 use crate::partition::interruption::{EarlyBatches, Gap, Latest};
 use crate::partition::lease::Lease;
@@ -18,6 +19,7 @@ use crate::partition::tiering::TierInbox;
 use crate::partition::unflushed::WantedMarkers;
 use crate::partition::{EpochEnd, EpochQuery, ListedOffset, OffsetQuery, Partition};
 use crate::partition::{errors, remote_offsets};
+use crate::task::select;
 use control_api::ids::TopicId;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -48,6 +50,7 @@ pub struct Partitions<I: Io> {
     #[doc(hidden)]
     pub transaction_metrics: TransactionMetrics,
     pub wanted_markers: WantedMarkers,
+    pub uncommitted_deletions: Rc<UncommittedDeletions>,
     pub(super) next_eviction_warning: Cell<Instant>,
 }
 
@@ -81,6 +84,7 @@ impl<I: Io> Partitions<I> {
             answer_memory,
             remote,
             tier_inbox: TierInbox::default(),
+            uncommitted_deletions: Rc::default(),
             inspector: Inspector::default(),
             linger: Linger::default(),
             min_isr: MinIsr::default(),
@@ -195,21 +199,31 @@ impl<I: Io> Partitions<I> {
         if !self.lease.holds(self.io.now()) {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
+        if before == -1 {
+            before = partition.high_watermark().0;
+        }
         if partition.log().config().is_tiered && partition.leads() {
-            let visible = 0..=partition.high_watermark().0;
-            if before == -1 {
-                before = *visible.end();
-            }
-            if !visible.contains(&before) {
+            if !(0..=partition.high_watermark().0).contains(&before) {
                 return Err(ErrorCode::OffsetOutOfRange);
             }
             let (tiering, wake_task) = (partition.tiering(), || self.tier_inbox.push(key));
             (tiering.advance_start(Offset(before), wake_task, deadline)).await?;
         }
-        partition
-            .deletion()
-            .delete_records(before, deadline)
-            .await?;
+        let deletion = partition.deletion();
+        let wanted = LeaderDeletion {
+            epoch: partition.epoch(),
+            before: Offset(before),
+        };
+        let followed = deletion.delete_records(before, deadline).await;
+        // After a timeout the leader has deleted too. Committing now lets the partitions of one
+        // request share a call to the controllers.
+        let has_deleted = matches!(followed, Ok(_) | Err(ErrorCode::RequestTimedOut));
+        if has_deleted && !deletion.is_committed(wanted) {
+            self.uncommitted_deletions.add(key, wanted);
+        }
+        followed?;
+        let committed = select::until(&self.io, deadline, deletion.wait_for_commit(wanted));
+        committed.await.unwrap_or(Err(ErrorCode::RequestTimedOut))?;
         Ok(partition.earliest_offset().0)
     }
 

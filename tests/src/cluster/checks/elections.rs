@@ -67,10 +67,7 @@ impl Elections {
                         .unwrap_or(&before.in_sync)
                         .contains(&leader)
                     {
-                        let epoch = record.leader_epoch.0;
-                        self.work
-                            .records
-                            .elected_outside_isr(topic.id, number, epoch);
+                        self.work.records.elected_outside_isr(topic.id, number);
                     }
                     let health = state.replica_health(Some(&[place]));
                     let is_allowed = if health[0].unclean_epoch == Some(record.leader_epoch) {

@@ -23,8 +23,8 @@ pub struct LogStart {
     /// The highest offset of a request without a response. It may arrive at any time.
     unanswered: i64,
     acknowledged: Deletion,
-    /// The last leader epoch whose leader was elected from outside the ISR.
-    outsider_epoch: i32,
+    /// A leader was elected from outside the ISR.
+    had_leader_outside_isr: bool,
     /// A replica's stored log start was damaged or restored from a copy.
     may_regress: bool,
     /// A replica that lost a file has no segment below this offset.
@@ -79,7 +79,7 @@ impl LogStart {
 
     /// Whether a leader may have deleted the offset on request, and a later one may have it again.
     pub fn may_have_reappeared(&self, offset: i64) -> bool {
-        offset < self.requested_ever && (self.outsider_epoch > 0 || self.may_regress)
+        offset < self.requested_ever && (self.had_leader_outside_isr || self.may_regress)
     }
 
     pub fn note_missing_file(&mut self, first_base: i64) {
@@ -110,9 +110,7 @@ impl LogStart {
 
     pub fn note_response(&mut self, earlier: i64, deletion: Deletion) {
         self.unanswered = earlier;
-        if deletion.before > self.acknowledged.before
-            && deletion.leader_epoch >= self.outsider_epoch
-        {
+        if deletion.before > self.acknowledged.before {
             self.acknowledged = deletion;
         }
     }
@@ -129,10 +127,9 @@ impl LogStart {
         self.may_regress = true;
     }
 
-    /// DeleteRecords waits for the ISR alone, so an eligible leader replica may have missed it.
-    pub fn note_leader_outside_isr(&mut self, leader_epoch: i32) {
-        self.outsider_epoch = leader_epoch;
-        self.acknowledged = Deletion::default();
+    /// Such a leader may have missed a deletion that was not acknowledged.
+    pub fn note_leader_outside_isr(&mut self) {
+        self.had_leader_outside_isr = true;
     }
 
     /// After an unclean election the offsets are used again, and the new leader may have missed any deletion.

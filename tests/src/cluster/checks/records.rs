@@ -249,10 +249,10 @@ impl Records {
         });
     }
 
-    pub fn elected_outside_isr(&self, topic: TopicId, partition: u32, leader_epoch: i32) {
+    pub fn elected_outside_isr(&self, topic: TopicId, partition: u32) {
         if let Some(topic) = self.topics.borrow_mut().get_mut(&topic) {
             let log_start = &mut topic.partitions[partition as usize].log_start;
-            log_start.note_leader_outside_isr(leader_epoch);
+            log_start.note_leader_outside_isr();
         }
     }
 

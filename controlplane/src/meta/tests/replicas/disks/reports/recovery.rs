@@ -1,7 +1,7 @@
 //! Elections by the recovery rule.
 
 use super::*;
-use control_api::recovery::{EpochOutcome, NewEpoch};
+use control_api::recovery::{EpochOutcome, NewEpoch, NewLogStart};
 
 const MIN_TWO: [(&str, &str); 1] = [("min.insync.replicas", "2")];
 const UNCLEAN: &str = "unclean.leader.election.enable";
@@ -31,6 +31,17 @@ impl Cluster {
             Response::EpochsBegun(outcomes) => outcomes[0],
             other => panic!("{other:?}"),
         }
+    }
+
+    fn commit_log_start(&mut self, leader_epoch: i32, offset: i64) -> bool {
+        let (topic, partition) = self.place();
+        let start = NewLogStart {
+            topic,
+            partition,
+            leader_epoch: control_api::ids::LeaderEpoch(leader_epoch),
+            offset,
+        };
+        self.run(MetaCommand::CommitLogStarts(vec![start])) == Response::Done(vec![Ok(())])
     }
 
     fn awaited(&self) -> Vec<i32> {
@@ -314,4 +325,28 @@ fn giving_up_the_records_of_a_diverged_follower_records_a_loss() {
     cluster.begin_epoch(1, &[at(0, 0)], 20, 20);
     assert_eq!(cluster.state.loss_count(), 1);
     assert_eq!(cluster.state.recoveries()[0].lost_from, Some(0));
+}
+
+#[test]
+fn a_new_leader_learns_the_highest_log_start_that_its_predecessor_committed_in_time() {
+    let mut cluster = with_topic(&MIN_TWO);
+    assert!(cluster.commit_log_start(0, 7));
+    assert!(cluster.commit_log_start(0, 3));
+    cluster.fence(1);
+    assert!(!cluster.commit_log_start(0, 9));
+    assert_eq!(
+        cluster.begin_epoch(2, &[at(0, 0)], 10, 10),
+        EpochOutcome::BegunWithLogStart(7)
+    );
+}
+
+#[test]
+fn a_late_start_of_an_epoch_does_not_lower_a_log_start_of_that_epoch() {
+    let mut cluster = with_topic(&MIN_TWO);
+    cluster.fence(1);
+    assert!(cluster.commit_log_start(cluster.first().3, 20));
+    assert_eq!(
+        cluster.begin_epoch(2, &[at(0, 0)], 10, 10),
+        EpochOutcome::BegunWithLogStart(20)
+    );
 }

@@ -1,0 +1,67 @@
+//! Commits the log starts that DeleteRecords has moved, so that a replica which missed a deletion
+//! applies it before it leads (`docs/internals/recovery.md`).
+
+use std::rc::Rc;
+
+use control_api::calls::CommitLogStarts;
+use control_api::level::Level;
+use control_api::message::ControlError;
+use control_api::recovery::NewLogStart;
+use control_api::replica_health::REPORTS_MAX;
+
+use crate::io::Io;
+use crate::partition::LeaderDeletion;
+use crate::partition::routes::PartitionKey;
+use crate::shard::Shard;
+use crate::task::log_limit::LogLimit;
+
+/// A call that failed is tried again after this long.
+const RETRY_MS: u64 = 100;
+
+pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>) {
+    let io = &shard.io;
+    let uncommitted = &shard.partitions.uncommitted_deletions;
+    let failure_lines = LogLimit::default();
+    while !shard.stopping.get() {
+        let seen = uncommitted.added.generation();
+        let deletions = uncommitted.list();
+        if deletions.is_empty() {
+            uncommitted.added.changed_since(seen).await;
+        }
+        for batch in deletions.chunks(REPORTS_MAX) {
+            if let Err(error) = commit(&shard, batch).await {
+                if let Some(suppressed) = failure_lines.allow(io.now()) {
+                    tracing::warn!(partitions = batch.len(), %error, suppressed, "cannot commit new log starts; DeleteRecords waits");
+                }
+                io.sleep_until(io.now().after_ms(RETRY_MS)).await;
+            }
+        }
+    }
+}
+
+async fn commit<I: Io>(
+    shard: &Shard<I>,
+    batch: &[(PartitionKey, LeaderDeletion)],
+) -> Result<(), ControlError> {
+    let results = if shard.with_image(|image| image.feature_level >= Level::SAFE_DEFAULTS) {
+        let starts = batch.iter().map(|(key, deletion)| NewLogStart {
+            topic: key.topic,
+            partition: key.partition as u32,
+            leader_epoch: deletion.epoch,
+            offset: deletion.before.0,
+        });
+        let call = CommitLogStarts(starts.collect());
+        shard.peers.call_controller(call).await?
+    } else {
+        // Until the upgrade is finalized, DeleteRecords waits only for the ISR.
+        vec![Ok(()); batch.len()]
+    };
+    for (&(key, deletion), result) in batch.iter().zip(results) {
+        shard.partitions.uncommitted_deletions.remove(key, deletion);
+        // A refusal means that the epoch has ended. The metadata that says so ends the wait.
+        if let Some(partition) = shard.open_partition(key).filter(|_| result.is_ok()) {
+            partition.deletion().note_committed(deletion);
+        }
+    }
+    Ok(())
+}
