@@ -66,7 +66,7 @@ pub mod io {
         };
         pub mod client {
             pub use dataplane_base::io::objects::client::{
-                AccessKeys, StoreClient, StoreConfig, StoreThreads, UploadOptions,
+                StoreClient, StoreConfig, StoreThreads, UploadOptions,
             };
         }
     }

@@ -7,22 +7,24 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use dataplane_base::io::objects::CHECK_DIRECTORY;
+use dataplane_base::io::objects::bucket::{Bucket, Provider};
+use dataplane_base::io::objects::keys::KeysFile;
 use process_support::parse;
 
-use crate::io::objects::client::{
-    AccessKeys, StoreClient, StoreConfig, StoreThreads, UploadOptions,
-};
+use crate::io::objects::client::{StoreClient, StoreConfig, StoreThreads, UploadOptions};
 use crate::io::objects::{Cause, ObjectStore, StoreError};
 use crate::log::remote::snapshot::{OWNER, decode_owner};
 use crate::log::remote::store::corrupt;
 
+const STORE_FORMS: &str = "--tiered-store must be s3://BUCKET, gs://BUCKET or az://ACCOUNT/CONTAINER, each with an optional /PREFIX, or a directory";
+
 // A doc comment here would become the help text of the command.
 #[derive(Args, Debug, Clone)]
 pub struct StoreSettings {
-    /// Object store for tiered topics: s3://BUCKET[/PREFIX], or a directory that all brokers share [default: none]
+    /// Object store for tiered topics: s3://BUCKET, gs://BUCKET or az://ACCOUNT/CONTAINER, each with an optional /PREFIX, or a directory that all brokers share [default: none]
     #[arg(long, global = true, env = "MILLRACE_TIERED_STORE", value_name = "STORE", value_parser = parse::path())]
     tiered_store: Option<PathBuf>,
-    /// URL of an S3-compatible server [default: AWS]
+    /// URL of the store's server [default: that of AWS, Google Cloud or Azure]
     #[arg(
         long,
         global = true,
@@ -38,10 +40,20 @@ pub struct StoreSettings {
         value_name = "REGION"
     )]
     tiered_region: Option<String>,
-    /// File with the lines aws_access_key_id=, aws_secret_access_key= and optionally aws_session_token=
+    /// Put the S3 bucket's name in the host name instead of the path
+    #[arg(
+        long,
+        global = true,
+        env = "MILLRACE_TIERED_VIRTUAL_HOSTED",
+        value_name = "BOOL"
+    )]
+    #[arg(value_parser = BoolishValueParser::new())]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    tiered_virtual_hosted: Option<bool>,
+    /// File with the store's credentials, which is read again when it changes. S3: the lines aws_access_key_id=, aws_secret_access_key= and optionally aws_session_token=. Azure: azure_storage_key= or azure_storage_sas_token=. Google: a service account's JSON key
     #[arg(long, global = true, env = "MILLRACE_TIERED_KEYS_FILE", value_name = "FILE", value_parser = parse::path())]
     tiered_keys_file: Option<PathBuf>,
-    /// Take S3 credentials from the AWS_* variables, or else from the metadata service of the container or instance
+    /// Take credentials from the AWS_*, AZURE_* or GOOGLE_* variables, or else from the metadata service of the container or instance
     #[arg(
         long,
         global = true,
@@ -106,41 +118,80 @@ impl StoreSettings {
         let store = self.tiered_store.as_deref();
         let text = store.and_then(Path::to_str).unwrap_or_default().trim();
         let Some((scheme, location)) = text.split_once("://") else {
-            let uses_s3 = self.tiered_endpoint.is_some() || self.tiered_keys_file.is_some();
+            let uses_bucket = self.tiered_endpoint.is_some() || self.tiered_keys_file.is_some();
             ensure!(
-                !uses_s3,
-                "--tiered-endpoint and --tiered-keys-file need --tiered-store s3://BUCKET"
+                !uses_bucket,
+                "--tiered-endpoint and --tiered-keys-file need --tiered-store s3://BUCKET, gs://BUCKET or az://ACCOUNT/CONTAINER"
             );
             return store.map(directory).transpose();
         };
-        let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
-        let is_name = |it: char| it.is_ascii_alphanumeric() || "-._".contains(it);
-        ensure!(
-            scheme.eq_ignore_ascii_case("s3") && !bucket.is_empty() && bucket.chars().all(is_name),
-            "--tiered-store must be s3://BUCKET, s3://BUCKET/PREFIX or a directory"
-        );
+        let (provider, location) = match scheme.to_ascii_lowercase().as_str() {
+            "s3" => (self.s3()?, location),
+            "gs" => (Provider::Google, location),
+            "az" => {
+                let (account, location) = location.split_once('/').context(STORE_FORMS)?;
+                ensure!(is_name(account), STORE_FORMS);
+                let account = account.to_owned();
+                (Provider::Azure { account }, location)
+            }
+            _ => bail!(STORE_FORMS),
+        };
+        let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
+        ensure!(is_name(name), STORE_FORMS);
+        if let Some(flag) = self.s3_flag() {
+            let is_s3 = matches!(provider, Provider::S3 { .. });
+            ensure!(is_s3, "--tiered-{flag} applies only to an s3:// store");
+        }
         let keys = match (&self.tiered_keys_file, self.tiered_instance_credentials) {
             (Some(_), Some(true)) | (None, None | Some(false)) => {
-                bail!(
-                    "an S3 store needs either --tiered-keys-file or --tiered-instance-credentials"
-                )
+                bail!("a bucket needs either --tiered-keys-file or --tiered-instance-credentials")
             }
-            (Some(file), _) => Some(read_keys(file)?),
+            (Some(file), _) => Some(
+                KeysFile::read(file)
+                    .with_context(|| format!("cannot use --tiered-keys-file {}", file.display()))?,
+            ),
             (None, Some(true)) => None,
         };
-        let region = self.tiered_region.as_deref().map(str::trim);
-        ensure!(
-            region.is_none_or(|it| !it.is_empty() && it.chars().all(is_name)),
-            "--tiered-region must be a name such as eu-west-1"
-        );
-        Ok(Some(StoreConfig::S3 {
-            bucket: bucket.to_owned(),
+        let bucket = Bucket {
+            provider,
+            name: name.to_owned(),
             prefix: prefix.trim_matches('/').to_owned(),
             endpoint: self.tiered_endpoint.as_deref().map(endpoint).transpose()?,
-            region: region.map(str::to_owned),
             keys,
-        }))
+        };
+        bucket.check_keys()?;
+        Ok(Some(StoreConfig::Bucket(bucket)))
     }
+
+    fn s3(&self) -> anyhow::Result<Provider> {
+        let region = self.tiered_region.as_deref().map(str::trim);
+        ensure!(
+            region.is_none_or(is_name),
+            "--tiered-region must be a name such as eu-west-1"
+        );
+        Ok(Provider::S3 {
+            region: region.map(str::to_owned),
+            is_virtual_hosted: self.tiered_virtual_hosted == Some(true),
+        })
+    }
+
+    /// The first given setting that only S3 has.
+    fn s3_flag(&self) -> Option<&'static str> {
+        let flags = [
+            ("region", self.tiered_region.is_some()),
+            ("virtual-hosted", self.tiered_virtual_hosted == Some(true)),
+            ("encryption", self.tiered_encryption.is_some()),
+            ("kms-key", self.tiered_kms_key.is_some()),
+            ("checksums", self.tiered_checksums == Some(true)),
+        ];
+        let mut flags = flags.into_iter();
+        flags.find_map(|(flag, is_given)| is_given.then_some(flag))
+    }
+}
+
+fn is_name(text: &str) -> bool {
+    let is_allowed = |it: char| it.is_ascii_alphanumeric() || "-._".contains(it);
+    !text.is_empty() && text.chars().all(is_allowed)
 }
 
 /// It is never created: an unmounted volume must not count as an empty store.
@@ -158,40 +209,6 @@ fn endpoint(text: &str) -> anyhow::Result<String> {
     });
     let url = url.context("--tiered-endpoint must be http://HOST[:PORT] or https://HOST[:PORT]")?;
     Ok(url.as_str().trim_end_matches('/').to_owned())
-}
-
-fn read_keys(file: &Path) -> anyhow::Result<AccessKeys> {
-    let context = || format!("cannot use --tiered-keys-file {}", file.display());
-    let bytes = std::fs::read(file).with_context(context)?;
-    parse_keys(&String::from_utf8_lossy(&parse::without_bom(&bytes))).with_context(context)
-}
-
-/// Takes an AWS credentials file with one profile, and an environment file. No error repeats a value.
-fn parse_keys(text: &str) -> anyhow::Result<AccessKeys> {
-    let value = |name: &str| {
-        let pairs = text.lines().filter_map(|line| line.split_once('='));
-        let is_named = |key: &str| {
-            let key = key.trim().trim_start_matches("export ").trim();
-            key.eq_ignore_ascii_case(name)
-        };
-        let mut values = pairs.filter(|(key, _)| is_named(key));
-        let first = values
-            .next()
-            .map(|(_, it)| it.trim().trim_matches(['"', '\'']));
-        ensure!(values.next().is_none(), "it has {name} more than once");
-        let is_valid = |it: &str| !it.is_empty() && it.chars().all(|it| it.is_ascii_graphic());
-        ensure!(
-            first.is_none_or(is_valid),
-            "{name} is empty, or has a space or a character that is not ASCII"
-        );
-        Ok(first.map(str::to_owned))
-    };
-    let required = |name| value(name)?.with_context(|| format!("it has no {name}"));
-    Ok(AccessKeys {
-        id: required("aws_access_key_id")?,
-        secret: required("aws_secret_access_key")?,
-        session_token: value("aws_session_token")?,
-    })
 }
 
 /// Creates, reads, lists and deletes one small object. Returns the id of the cluster that the store belongs to.
@@ -229,25 +246,6 @@ pub(super) async fn read_owner(store: &dyn ObjectStore) -> Result<Option<String>
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn keys_are_read_as_people_write_them() {
-        for text in [
-            "[default]\r\naws_access_key_id = id\r\n# aws_secret_access_key = old\r\naws_secret_access_key = se=cret\r\n",
-            "export AWS_ACCESS_KEY_ID=\"id\"\nAWS_SECRET_ACCESS_KEY='se=cret'",
-        ] {
-            let keys = parse_keys(text).unwrap();
-            assert_eq!((&*keys.id, &*keys.secret), ("id", "se=cret"));
-        }
-        for (text, reason) in [
-            ("aws_access_key_id=hidden", "no aws_secret_access_key"),
-            ("aws_access_key_id=hidden x", "a space"),
-            ("aws_access_key_id=hidden\naws_access_key_id=b", "once"),
-        ] {
-            let error = parse_keys(text).unwrap_err().to_string();
-            assert!(error.contains(reason) && !error.contains("hidden"));
-        }
-    }
 
     #[test]
     fn an_endpoint_is_a_plain_url() {

@@ -1,7 +1,9 @@
-//! The interface to an object store. `client.rs` implements it for S3 and for a directory, and the simulator has a faulty one.
+//! The interface to an object store. `client.rs` implements it for a bucket and for a directory, and the simulator has a faulty one.
 
+pub mod bucket;
 mod buffers;
 pub mod client;
+pub mod keys;
 mod large_file;
 mod mounted;
 mod transport;

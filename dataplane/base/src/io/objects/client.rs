@@ -1,36 +1,33 @@
-//! [`ObjectStore`] for S3 and for a directory, through the `object_store` crate on threads of its own.
+//! [`ObjectStore`] for a bucket and for a directory, through the `object_store` crate on threads of its own.
 
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::{self, Either};
 use futures::{StreamExt, stream};
-use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::prefix::PrefixStore;
-use object_store::{GetOptions, GetResult, GetResultPayload, ObjectStoreExt, PutMode, RetryConfig};
+use object_store::{GetOptions, GetResult, GetResultPayload, ObjectStoreExt, PutMode};
 use tokio::runtime::{Builder, Runtime};
+use tokio::sync::watch;
 
+use super::bucket::{Bucket, failed};
 use super::buffers::BlockBuffers;
-use super::{Cause, Encode, ObjectStore, StoreError, StoreFuture, large_file, mounted, transport};
+use super::{Cause, Encode, ObjectStore, StoreError, StoreFuture, large_file, mounted};
 use crate::io::{Buffer, Slice};
 
-/// Short, because the callers retry too, and report a failure only when they see it.
-const RETRIES_MAX: usize = 3;
-const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// No object that a broker writes is so large.
 const GET_BYTES_MAX: u64 = 128 << 20;
 /// A few objects that cannot be deleted do not keep the others of a call from going.
 const FAILED_DELETIONS_MAX: usize = 20;
 /// S3 sends the last three with status 400.
-const DENIALS: [&str; 4] = [
+const DENIALS: [&str; 5] = [
+    "401 Unauthorized",
     "403 Forbidden",
     "ExpiredToken",
     "InvalidToken",
@@ -38,23 +35,17 @@ const DENIALS: [&str; 4] = [
 ];
 /// From a directory and from S3, for a range that starts beyond the end of a truncated object.
 const INVALID_RANGES: [&str; 2] = ["Requested range was invalid", "416 Range Not Satisfiable"];
+/// From S3 and Google Cloud Storage, and from Azure.
+const MISSING_BUCKETS: [&str; 2] = ["<Code>NoSuchBucket<", "<Code>ContainerNotFound<"];
 const ERROR_CHARS_MAX: usize = 500;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreConfig {
     Directory(PathBuf),
-    S3 {
-        bucket: String,
-        prefix: String,
-        /// `None` for AWS.
-        endpoint: Option<String>,
-        region: Option<String>,
-        /// `None`: ask the instance's or the container's metadata service.
-        keys: Option<AccessKeys>,
-    },
+    Bucket(Bucket),
 }
 
-/// The headers that a bucket may demand of each upload.
+/// The headers that an S3 bucket may demand of each upload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UploadOptions {
@@ -65,24 +56,11 @@ pub struct UploadOptions {
     pub has_checksums: bool,
 }
 
-#[derive(Clone, PartialEq, Eq)]
-pub struct AccessKeys {
-    pub id: String,
-    pub secret: String,
-    pub session_token: Option<String>,
-}
-
-impl fmt::Debug for AccessKeys {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("AccessKeys")
-    }
-}
-
 impl fmt::Display for StoreConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             StoreConfig::Directory(path) => path.display().fmt(f),
-            StoreConfig::S3 { bucket, prefix, .. } => write!(f, "s3://{bucket}/{prefix}"),
+            StoreConfig::Bucket(bucket) => bucket.fmt(f),
         }
     }
 }
@@ -112,11 +90,22 @@ impl StoreThreads {
 /// Clones share the connections and the threads.
 #[derive(Clone)]
 pub struct StoreClient {
-    store: Arc<dyn object_store::ObjectStore>,
-    /// `None` for S3.
+    store: CurrentClient,
+    /// `None` for a bucket.
     directory: Option<PathBuf>,
     threads: Arc<Threads>,
     buffers: Arc<BlockBuffers>,
+}
+
+/// The client with the newest keys.
+#[derive(Clone)]
+struct CurrentClient(watch::Receiver<Arc<dyn object_store::ObjectStore>>);
+
+impl CurrentClient {
+    /// It takes a lock, so only the store's threads may call it.
+    fn get(&self) -> Arc<dyn object_store::ObjectStore> {
+        self.0.borrow().clone()
+    }
 }
 
 struct SharedBytes(Arc<Vec<u8>>);
@@ -145,7 +134,7 @@ impl StoreClient {
         StoreClient::open_with(config, &UploadOptions::default(), threads)
     }
 
-    /// As [`StoreClient::open`]. A directory ignores the options.
+    /// As [`StoreClient::open`]. Only S3 uses the options.
     pub fn open_with(
         config: &StoreConfig,
         options: &UploadOptions,
@@ -157,12 +146,23 @@ impl StoreClient {
             .thread_name("object-store")
             .enable_all()
             .build()?;
+        let (client, directory) = match config {
+            StoreConfig::Directory(path) => {
+                let files = LocalFileSystem::new_with_prefix(path).map_err(failed)?;
+                let files = files.with_fsync(true).with_automatic_cleanup(true);
+                (Arc::new(files) as _, Some(path.clone()))
+            }
+            StoreConfig::Bucket(bucket) => (bucket.client(options)?, None),
+        };
+        let (clients, current) = watch::channel(client);
+        if let StoreConfig::Bucket(bucket) = config
+            && bucket.keys.is_some()
+        {
+            runtime.spawn(bucket.clone().follow_keys_file(options.clone(), clients));
+        }
         Ok(StoreClient {
-            store: build(config, options).map_err(|error| io::Error::other(convert(error)))?,
-            directory: match config {
-                StoreConfig::Directory(path) => Some(path.clone()),
-                StoreConfig::S3 { .. } => None,
-            },
+            store: CurrentClient(current),
+            directory,
             threads: Arc::new(Threads(Some(runtime))),
             buffers: Arc::default(),
         })
@@ -214,70 +214,6 @@ impl StoreClient {
     }
 }
 
-fn build(
-    config: &StoreConfig,
-    options: &UploadOptions,
-) -> object_store::Result<Arc<dyn object_store::ObjectStore>> {
-    match config {
-        StoreConfig::Directory(path) => {
-            let store = LocalFileSystem::new_with_prefix(path)?;
-            Ok(Arc::new(
-                store.with_fsync(true).with_automatic_cleanup(true),
-            ))
-        }
-        StoreConfig::S3 {
-            bucket,
-            prefix,
-            endpoint,
-            region,
-            keys,
-        } => {
-            // It fails if there is a default already.
-            let _ = rustls::crypto::ring::default_provider().install_default();
-            let mut builder = match keys {
-                Some(keys) => with_keys(keys),
-                None => AmazonS3Builder::from_env(),
-            };
-            if let Some(endpoint) = endpoint {
-                builder = builder.with_allow_http(endpoint.starts_with("http://"));
-                builder = builder.with_endpoint(endpoint);
-            }
-            if let Some(region) = region {
-                builder = builder.with_region(region);
-            }
-            if let Some(encryption) = &options.encryption {
-                builder = builder.with_config("server_side_encryption".parse()?, encryption);
-            }
-            if let Some(key) = &options.kms_key {
-                builder = builder.with_config("sse_kms_key_id".parse()?, key);
-            }
-            if options.has_checksums {
-                builder = builder.with_checksum_algorithm(Checksum::SHA256);
-            }
-            builder = builder.with_http_connector(transport::Connector);
-            let retry = RetryConfig {
-                max_retries: RETRIES_MAX,
-                retry_timeout: RETRY_TIMEOUT,
-                ..RetryConfig::default()
-            };
-            // The crate panics if the response to a batch deletion names a key that was not in the request.
-            let builder = builder.with_disable_bulk_delete(true);
-            let store = builder.with_bucket_name(bucket).with_retry(retry).build()?;
-            Ok(Arc::new(PrefixStore::new(store, Path::parse(prefix)?)))
-        }
-    }
-}
-
-fn with_keys(keys: &AccessKeys) -> AmazonS3Builder {
-    let builder = AmazonS3Builder::new()
-        .with_access_key_id(&keys.id)
-        .with_secret_access_key(&keys.secret);
-    match &keys.session_token {
-        Some(token) => builder.with_token(token),
-        None => builder,
-    }
-}
-
 impl ObjectStore for StoreClient {
     fn detects_silence(&self) -> bool {
         self.directory.is_none()
@@ -299,7 +235,7 @@ impl ObjectStore for StoreClient {
                 }
             }
             let payload = Bytes::from_owner(SharedBytes(bytes));
-            let put = store.put(&name.into(), payload.into()).await;
+            let put = store.get().put(&name.into(), payload.into()).await;
             put.map(drop).map_err(convert)
         })
     }
@@ -310,7 +246,7 @@ impl ObjectStore for StoreClient {
             let bytes = tokio::task::spawn_blocking(encode).await;
             let bytes = bytes.map_err(|error| Cause::Unavailable.error(error))?;
             let length = bytes.len();
-            let put = store.put(&name.into(), bytes.into()).await;
+            let put = store.get().put(&name.into(), bytes.into()).await;
             put.map(|_| length).map_err(convert)
         })
     }
@@ -318,7 +254,11 @@ impl ObjectStore for StoreClient {
     fn create(&self, name: String, bytes: Vec<u8>) -> StoreFuture<()> {
         let store = self.store.clone();
         self.run_write(name.clone(), async move {
-            match (store.put_opts(&name.into(), bytes.into(), PutMode::Create.into())).await {
+            match (store
+                .get()
+                .put_opts(&name.into(), bytes.into(), PutMode::Create.into()))
+            .await
+            {
                 Ok(_) | Err(object_store::Error::AlreadyExists { .. }) => Ok(()),
                 Err(error) => Err(convert(error)),
             }
@@ -333,7 +273,7 @@ impl ObjectStore for StoreClient {
                 range: range.map(Into::into),
                 ..GetOptions::default()
             };
-            let found = store.get_opts(&name.as_str().into(), options).await;
+            let found = store.get().get_opts(&name.as_str().into(), options).await;
             let found = found.map_err(convert);
             // The caller may give up the records of a missing object.
             if found.as_ref().is_err_and(|it| it.cause == Cause::NotFound)
@@ -355,7 +295,10 @@ impl ObjectStore for StoreClient {
     fn list(&self, directory: String) -> StoreFuture<Vec<String>> {
         let store = self.store.clone();
         self.run(async move {
-            let listed = store.list_with_delimiter(Some(&directory.into())).await;
+            let listed = store
+                .get()
+                .list_with_delimiter(Some(&directory.into()))
+                .await;
             let listed = listed.map_err(convert)?;
             let objects = listed.objects.iter().map(|it| &it.location);
             let names = objects.chain(&listed.common_prefixes);
@@ -369,7 +312,8 @@ impl ObjectStore for StoreClient {
         let store = self.store.clone();
         self.run(async move {
             let paths = stream::iter(names).map(|name| Ok(Path::from(name)));
-            let (mut results, mut failures) = (store.delete_stream(paths.boxed()), Vec::new());
+            let (mut results, mut failures) =
+                (store.get().delete_stream(paths.boxed()), Vec::new());
             while failures.len() < FAILED_DELETIONS_MAX
                 && let Some(result) = results.next().await
             {
@@ -381,7 +325,7 @@ impl ObjectStore for StoreClient {
     }
 }
 
-/// `None` for S3, and for an object of no cluster.
+/// `None` for a bucket, and for an object of no cluster.
 async fn is_in_directory(root: Option<&PathBuf>, name: &str) -> Result<Option<bool>, StoreError> {
     let Some(root) = root.cloned() else {
         return Ok(None);
@@ -429,7 +373,7 @@ async fn read_body(found: GetResult, mut buffer: Buffer) -> Result<Buffer, Store
     }
 }
 
-fn convert(error: object_store::Error) -> StoreError {
+pub(super) fn convert(error: object_store::Error) -> StoreError {
     let mut text = error.to_string();
     let mut source: &dyn std::error::Error = &error;
     while let Some(next) = source.source() {
@@ -441,7 +385,7 @@ fn convert(error: object_store::Error) -> StoreError {
     }
     let cause = match error {
         // It does not mean that an object is gone.
-        _ if text.contains("<Code>NoSuchBucket<") => Cause::Unavailable,
+        _ if MISSING_BUCKETS.iter().any(|it| text.contains(it)) => Cause::Unavailable,
         object_store::Error::NotFound { .. } => Cause::NotFound,
         object_store::Error::PermissionDenied { .. }
         | object_store::Error::Unauthenticated { .. } => Cause::Denied,
@@ -453,7 +397,7 @@ fn convert(error: object_store::Error) -> StoreError {
     cause.error(without_body(&text))
 }
 
-/// Keeps only the error code of an S3 response. The rest may repeat the access key and the session token.
+/// Keeps only the error code of a response. The rest may repeat the access key and the session token.
 fn without_body(text: &str) -> String {
     let (head, body) = text.split_once('<').unwrap_or((text, ""));
     let code = body.split_once("<Code>").map_or("", |(_, rest)| rest);
@@ -483,6 +427,13 @@ mod tests {
                 object_store::Error::NotFound {
                     path: path(),
                     source: body("NoSuchBucket"),
+                },
+                Cause::Unavailable,
+            ),
+            (
+                object_store::Error::NotFound {
+                    path: path(),
+                    source: body("ContainerNotFound"),
                 },
                 Cause::Unavailable,
             ),

@@ -1,11 +1,13 @@
-//! The HTTP transport to S3. Its deadlines measure silence, so a slow link still finishes an object.
+//! The HTTP transport to a bucket. Its deadlines measure silence, so a slow link still finishes an object.
 
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt;
 use http_body::{Body, Frame, SizeHint};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
@@ -21,6 +23,8 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 const PIECE_BYTES: usize = 64 << 10;
 /// The response to an upload is empty, or a short error.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
+/// A batch has up to 256 parts.
+const BATCH_RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Debug)]
 pub(super) struct Connector;
@@ -35,35 +39,81 @@ struct Transport {
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let is_set = |key| {
-            options
-                .get_config_value(&key)
-                .is_some_and(|it| it != "false")
+        let transport = match Transport::new(options) {
+            // A plaintext endpoint needs no CA certificates, and a minimal image has none.
+            Err(_) if is_set(options, ClientConfigKey::AllowHttp) => {
+                Transport::new(&options.clone().with_no_system_certificates(true))
+            }
+            transport => transport,
         };
-        let is_special =
-            is_set(ClientConfigKey::ProxyUrl) || is_set(ClientConfigKey::AllowInvalidCertificates);
-        let uploads = reqwest::Client::builder()
-            .connect_timeout(CONNECT_TIME_MAX)
-            .https_only(!is_set(ClientConfigKey::AllowHttp))
-            .http1_only()
-            .build()
-            .map_err(|error| object_store::Error::Generic {
-                store: "S3",
-                source: error.into(),
-            })?;
-        let options = options.clone().with_timeout_disabled();
-        let general =
-            ReqwestConnector::default().connect(&options.with_read_timeout(SILENCE_MAX))?;
-        Ok(HttpClient::new(Transport {
-            general,
-            uploads: (!is_special).then_some(uploads),
-        }))
+        transport.map(HttpClient::new)
     }
+}
+
+impl Transport {
+    fn new(options: &ClientOptions) -> object_store::Result<Transport> {
+        let general = options.clone().with_timeout_disabled();
+        let general =
+            ReqwestConnector::default().connect(&general.with_read_timeout(SILENCE_MAX))?;
+        let is_special = is_set(options, ClientConfigKey::ProxyUrl)
+            || is_set(options, ClientConfigKey::AllowInvalidCertificates);
+        let mut uploads = reqwest::Client::builder()
+            .connect_timeout(CONNECT_TIME_MAX)
+            .https_only(!is_set(options, ClientConfigKey::AllowHttp))
+            .http1_only();
+        if is_set(options, ClientConfigKey::NoSystemCertificates) {
+            uploads = uploads.tls_certs_only([]);
+        }
+        let uploads = (!is_special).then(|| uploads.build()).transpose();
+        let uploads = uploads.map_err(|error| object_store::Error::Generic {
+            store: "HTTP client",
+            source: error.into(),
+        })?;
+        Ok(Transport { general, uploads })
+    }
+
+    /// Sends a batch of deletions to Azure. The crate panics if the response numbers a part that was
+    /// not in the request, and takes a missing part for a success.
+    async fn call_batch(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let body = request.body().as_bytes();
+        let asked = part_numbers(body.map_or(&[], |it| &it[..]));
+        let (head, body) = self.general.execute(request).await?.into_parts();
+        let mut chunks = body.bytes_stream();
+        let mut bytes = Vec::new();
+        while bytes.len() < BATCH_RESPONSE_BYTES_MAX
+            && let Some(chunk) = chunks.next().await
+        {
+            bytes.extend_from_slice(&chunk?);
+        }
+        let answered = part_numbers(&bytes);
+        // The response to a refused batch has one part without a number, which the crate reports.
+        if !answered.is_empty() && answered != asked {
+            let error = std::io::Error::other("the response to a batch has the wrong parts");
+            return Err(HttpError::new(HttpErrorKind::Decode, error));
+        }
+        Ok(HttpResponse::from_parts(head, bytes.into()))
+    }
+}
+
+fn is_set(options: &ClientOptions, key: ClientConfigKey) -> bool {
+    let value = options.get_config_value(&key);
+    value.is_some_and(|it| it != "false")
+}
+
+/// The values of the `Content-ID` headers in a multipart body.
+fn part_numbers(body: &[u8]) -> BTreeSet<String> {
+    let text = String::from_utf8_lossy(body);
+    let headers = text.lines().filter_map(|line| line.split_once(':'));
+    let numbers = headers.filter(|(name, _)| name.eq_ignore_ascii_case("content-id"));
+    numbers.map(|(_, it)| it.trim().to_owned()).collect()
 }
 
 #[async_trait::async_trait]
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        if (request.uri().query()).is_some_and(|it| it.split('&').any(|it| it == "comp=batch")) {
+            return self.call_batch(request).await;
+        }
         let is_large = request.body().content_length() > PIECE_BYTES;
         let Some(client) = self.uploads.as_ref().filter(|_| is_large) else {
             return self.general.execute(request).await;
