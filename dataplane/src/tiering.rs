@@ -138,7 +138,7 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
             next_review = io.now().after_ms(REVIEW_MS);
             keys.extend(task.tracked.borrow().keys());
             task.set_rates();
-            shard.partitions.remote.free_idle_upload_buffer();
+            shard.partitions.remote.free_idle_memory();
         }
         let (mut totals, mut starts, mut pace) = (Totals::default(), Vec::new(), Pace::default());
         for key in keys {
@@ -355,10 +355,7 @@ impl<I: Io> Task<I> {
 
     fn set_rates(&self) {
         let configs = configs_of_broker(&self.shard.image(), self.shard.broker);
-        let share = |name| {
-            let rate = broker_value(&configs, name).parse().unwrap_or(u64::MAX);
-            rate.div_ceil(self.shard.peers.count() as u64)
-        };
+        let limit = |name| broker_value(&configs, name).parse().unwrap_or(u64::MAX);
         let store = &self.shard.partitions.remote.store;
         let paced = match self.shard.log_shared.disk.is_full() {
             true => u64::MAX,
@@ -366,8 +363,9 @@ impl<I: Io> Task<I> {
         };
         let paced = paced.max(self.shard.backup.upload_rate.get());
         let now = self.shard.io.now();
-        (store.upload_rate).set(now, paced.min(share(REMOTE_COPY_BYTES_PER_SECOND)));
-        (store.read_rate).set(now, share(REMOTE_FETCH_BYTES_PER_SECOND));
+        store.upload_pace.set(now, paced);
+        (store.upload_rate).set(now, limit(REMOTE_COPY_BYTES_PER_SECOND));
+        (store.read_rate).set(now, limit(REMOTE_FETCH_BYTES_PER_SECOND));
     }
 
     fn publish(&self, totals: Totals) {

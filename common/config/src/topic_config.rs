@@ -251,7 +251,7 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
     long("log.cleaner.backoff.ms", "15000", 0, None)
         .documented("Time that the log cleaner sleeps when no partition needs compaction."),
     long("log.cleaner.dedupe.buffer.size", "134217728", 1, None)
-        .documented("Memory for the log cleaner's key maps, divided among the broker's shards. More keys than fit take more passes."),
+        .documented("Memory for the log cleaner's key maps, which the broker's shards share. More keys than fit take more passes."),
     long("log.cleaner.delete.retention.ms", "86400000", 0, None)
         .documented("Default for the topic config delete.retention.ms."),
     double("log.cleaner.io.max.bytes.per.second", "1.7976931348623157E308", (1.0, f64::INFINITY), None)
@@ -328,9 +328,9 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
     int(PRODUCER_EXPIRATION_MS, "86400000", 1, None)
         .documented("Time for which a partition retains an idempotent producer's state after its last batch."),
     long(REMOTE_COPY_BYTES_PER_SECOND, FOREVER, 1, None)
-        .documented("Limit on a broker's uploads to the object store, divided among its shards."),
+        .documented("Limit on a broker's uploads to the object store."),
     long(REMOTE_FETCH_BYTES_PER_SECOND, FOREVER, 1, None)
-        .documented("Limit on a broker's reads of records from the object store, divided among its shards."),
+        .documented("Limit on a broker's reads of records from the object store."),
     long("replica.lag.time.max.ms", "30000", 1, None)
         .documented("A follower that has not caught up within this time is removed from the ISR."),
     int(REPLICA_LINGER_MS, "0", 0, None)

@@ -6,6 +6,7 @@
 use crate::control::{LinkMetrics, LinkParts};
 use crate::io::{BLOCK_BYTES, Io};
 use crate::limits::{Budgets, TAIL_BUFFER_BYTES};
+use crate::log::budgets::BrokerBudgets;
 use crate::log::journal::{self, JournalConfig};
 use crate::log::limits::{BATCH_BYTES_MAX, CHUNKS_MAX, CHUNKS_MIN, JOURNAL_SLOTS_MAX};
 use crate::log::remote::tier::StoreAccess;
@@ -91,6 +92,7 @@ struct Common<I: Io> {
     placement: Placement,
     replication_failures: FailureHistory,
     throttles: Throttles,
+    budgets: BrokerBudgets,
     metrics: Metrics,
     thread_shortages: IntCounter,
     opening: Arc<AtomicUsize>,
@@ -110,6 +112,7 @@ impl<I: Io> Clone for Common<I> {
             placement: self.placement.clone(),
             replication_failures: self.replication_failures.clone(),
             throttles: self.throttles.clone(),
+            budgets: self.budgets.clone(),
             metrics: self.metrics.clone(),
             thread_shortages: self.thread_shortages.clone(),
             opening: self.opening.clone(),
@@ -143,6 +146,7 @@ impl<I: Io> Assembly<I> {
             loads: (0..shape.shards).map(|_| AtomicUsize::new(0)).collect(),
             reached: (0..shape.shards).map(|_| AtomicU64::new(0)).collect(),
             placement: Placement::new(shape.shards),
+            budgets: BrokerBudgets::new(&shape.budgets, shape.shards),
             shape: Arc::new(shape),
             peers: peers.clone(),
             control: control.clone(),
@@ -228,6 +232,7 @@ impl<I: Io> ShardSeat<I> {
             ),
             keeps.then(|| KeptMemory::new(&shape.data, answered_max as u64)),
         );
+        log_shared.set_broker_budgets(common.budgets.clone());
         log_shared.set_synced_segments(self.synced_segments);
         let tail_bytes = shape.buffers * io.buffer_bytes();
         (log_shared.disk).configure(&shape.data, id.0, shape.shards, tail_bytes);
@@ -270,7 +275,10 @@ impl<I: Io> ShardSeat<I> {
             secret: shape.secret.clone(),
             security: shape.security.clone(),
             is_unclean_restart: shape.is_unclean_restart,
-            object_store,
+            object_store: StoreAccess {
+                budgets: common.budgets,
+                ..object_store
+            },
             stored_index: common.stored_index,
         };
         let server = Server::new(ServerParts {

@@ -136,9 +136,8 @@ impl KeptTails {
         let mut tails = KeptTails::new(data, Vec::new());
         let made = (0..shards).try_for_each(|shard| {
             let path = directory.join(format!("{prefix}{shard}"));
-            tails
-                .files
-                .push(TailFile::create(path, boot, buffers, extra)?);
+            let create = || TailFile::create(path, boot, buffers, extra);
+            tails.files.push(on_core_of(shard, create)?);
             Ok(())
         });
         let paths = tails.files.iter().map(|file| file.path.to_string_lossy());
@@ -281,6 +280,18 @@ pub(super) fn try_memory(directory: &Path, bytes: usize) -> io::Result<()> {
     let (buffers, notes) = (bytes / TAIL_BUFFER_BYTES, words_of(TAIL_BUFFER_BYTES));
     PoolFile::create(&path, TAIL_BUFFER_BYTES, buffers, 0, notes, BLOCK_BYTES)?;
     fs::remove_file(&path)
+}
+
+/// Linux takes a page from the NUMA node of the core that touches it first.
+fn on_core_of<T: Send>(shard: usize, run: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, || {
+            // A shard that cannot be pinned reports that itself.
+            let _ = ring::host::pin_to_cpu(shard);
+            run()
+        });
+        (thread?.join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 fn file_prefix(disk: DiskId) -> String {

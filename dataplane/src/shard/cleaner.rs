@@ -8,6 +8,7 @@ use config_tables::topic_config::broker_value;
 use control_api::level::Level;
 
 use crate::io::{Instant, Io};
+use crate::log::budgets::key_maps::KeyMapClaim;
 use crate::log::{CleanError, CleanerLimits, CleaningNeed, PassStats};
 use crate::metrics::cleaner::CleanerMetrics;
 use crate::partition::Partition;
@@ -21,6 +22,8 @@ use crate::task::pace::Pace;
 /// A failed partition is retried after the first of these, and after twice as long each time up to the second.
 const RETRY_MS_MIN: u64 = 1_000;
 const RETRY_MS_MAX: u64 = 300_000;
+/// How often a cleaner looks whether other shards have freed the memory for its key map.
+const MAP_POLL_MS: u64 = 20;
 
 pub(crate) struct Cleaner<I: Io> {
     shard: Rc<Shard<I>>,
@@ -95,18 +98,17 @@ impl<I: Io> Cleaner<I> {
         self.shard.metadata.is_complete() && !self.shard.stopping.get()
     }
 
-    /// The backoff, and this shard's share of the broker's limits.
+    /// The backoff, and the limits for all shards together.
     fn settings(&self) -> (u64, CleanerLimits) {
         let configs = configs_of_broker(&self.shard.image(), self.shard.broker);
         let number = |name| broker_value(&configs, name).trim().parse::<f64>().ok();
-        let shards = self.shard.peers.count() as f64;
         // The casts saturate.
-        let share = |name| number(name).map(|value| (value / shards) as u64);
-        let rate = share("log.cleaner.io.max.bytes.per.second");
+        let map_bytes = number("log.cleaner.dedupe.buffer.size").unwrap_or(0.0) as usize;
+        let rate = number("log.cleaner.io.max.bytes.per.second");
+        let key_maps = &self.shard.log_shared.broker_budgets().key_maps;
         let limits = CleanerLimits {
-            map_bytes: (share("log.cleaner.dedupe.buffer.size").unwrap_or(0) as usize)
-                .min(self.shard.budgets.cleaner_map),
-            bytes_per_second: rate.unwrap_or(u64::MAX),
+            map_bytes: map_bytes.min(key_maps.bytes_max()),
+            bytes_per_second: rate.map_or(u64::MAX, |it| it as u64),
         };
         let backoff_ms = number("log.cleaner.backoff.ms").unwrap_or(0.0);
         (backoff_ms as u64, limits)
@@ -131,8 +133,10 @@ impl<I: Io> Cleaner<I> {
         while has_cleaned && self.may_clean() {
             has_cleaned = false;
             for (key, partition, need) in self.find_due().await {
-                if let Some(partition) = partition.upgrade().filter(|_| self.may_clean()) {
-                    has_cleaned |= self.clean(key, &partition, need).await;
+                if let Some(claim) = self.reserve_key_map(&partition).await
+                    && let Some(partition) = partition.upgrade()
+                {
+                    has_cleaned |= self.clean(key, &partition, need, claim).await;
                 }
             }
         }
@@ -168,12 +172,35 @@ impl<I: Io> Cleaner<I> {
         due
     }
 
+    /// Waits for the memory of a pass. `None` if the pass is no longer wanted.
+    async fn reserve_key_map(&self, partition: &Weak<Partition<I>>) -> Option<KeyMapClaim> {
+        let shard = &self.shard;
+        let mut claim = shard.log_shared.broker_budgets().key_maps.claim(shard.id.0);
+        while self.may_clean() {
+            let need = partition.upgrade()?.log().cleaner().map_need();
+            let limit = self.settings().1.map_bytes;
+            // Logs with many records and few keys would otherwise be cleaned one at a time.
+            let wanted = if claim.is_contended() {
+                need.likely_bytes.max(limit / shard.peers.count())
+            } else {
+                limit
+            };
+            if claim.try_take(wanted.min(need.bytes_max).min(limit), limit) {
+                return Some(claim);
+            }
+            let retry = shard.io.now().after_ms(MAP_POLL_MS);
+            shard.io.sleep_until(retry).await;
+        }
+        None
+    }
+
     /// Returns whether the pass completed.
     async fn clean(
         &self,
         key: PartitionKey,
         partition: &Rc<Partition<I>>,
         need: CleaningNeed,
+        claim: KeyMapClaim,
     ) -> bool {
         let io = &self.shard.io;
         // Retention skips a log while it is being cleaned, which could otherwise be always.
@@ -187,7 +214,18 @@ impl<I: Io> Cleaner<I> {
         }
         let began = io.now();
         self.current.replace(Rc::downgrade(partition));
-        let result = partition.compaction().clean(self.settings().1).await;
+        let limits = self.settings().1;
+        let map_bytes = claim.bytes();
+        let granted = CleanerLimits {
+            map_bytes,
+            ..limits
+        };
+        let mut result = partition.compaction().clean(granted).await;
+        drop(claim);
+        if let Ok(stats) = &mut result {
+            // The metric is the part of the configured memory that the keys took.
+            stats.map_utilization *= map_bytes as f64 / limits.map_bytes.max(1) as f64;
+        }
         partition.worklists().join_all();
         self.current.take();
         self.last_run.set(io.now());

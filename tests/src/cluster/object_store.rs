@@ -105,6 +105,7 @@ impl Bucket {
         StoreAccess {
             store: Some(Rc::new(Connection { io, bucket })),
             sizes: SIZES,
+            ..StoreAccess::default()
         }
     }
 

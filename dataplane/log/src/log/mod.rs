@@ -17,6 +17,7 @@
 //!   recovery/        replay after a crash, and loading a directory
 //!   LogState         what these parts share: offsets, lifecycle, epochs and segments
 //!   LogShared        what the logs of a shard share: journal/, memory/ and spare files
+//!   budgets/         the rates and the memory that all shards draw from
 //!   segments/        segment files and their allocator
 //!   format/          the stored forms
 //! ```
@@ -27,6 +28,7 @@
 
 mod append;
 mod arrivals;
+pub mod budgets;
 mod checkpointer;
 mod checkpoints;
 mod cleaner;
@@ -67,7 +69,7 @@ pub use self::append::Appender;
 pub use self::checkpoints::Checkpoints;
 pub use self::cleaner::api::Cleaner;
 pub use self::cleaner::rebuild::Corruption;
-pub use self::cleaner::types::{CleanError, CleanerLimits, CleaningNeed, PassStats};
+pub use self::cleaner::types::{CleanError, CleanerLimits, CleaningNeed, MapNeed, PassStats};
 pub use self::epochs::EpochStart;
 pub use self::format::filler::trim_filler;
 pub use self::format::filler::{filler_with_sequence, with_payload};

@@ -1,10 +1,11 @@
 //! What the logs of one shard share: the journal, memory for recent and for old bytes, and segment files prepared ahead of need.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use crate::io::{Buffer, Instant};
+use crate::log::budgets::BrokerBudgets;
 use crate::log::journal::handle::Journal;
 use crate::log::limits::DELETIONS_AT_ONCE;
 use crate::log::memory::backlog::{Backlog, MemoryCheck};
@@ -52,6 +53,7 @@ pub struct LogShared {
     pub(crate) lookup_warnings: LogLimit,
     pub(crate) stores_evictions: Cell<bool>,
     pub(crate) rolls: RollSchedule,
+    broker_budgets: OnceCell<BrokerBudgets>,
     kept: Option<KeptMemory>,
     recycled: Cell<u64>,
     counts: Cell<WriteCounts>,
@@ -112,11 +114,22 @@ impl LogShared {
             lookup_warnings: LogLimit::default(),
             stores_evictions: Cell::new(false),
             rolls: RollSchedule::default(),
+            broker_budgets: OnceCell::new(),
             kept,
             recycled: Cell::new(0),
             journal: Journal::default(),
             counts: Cell::default(),
         })
+    }
+
+    /// Call it before a log is opened. Otherwise this shard has budgets of its own.
+    pub fn set_broker_budgets(&self, budgets: BrokerBudgets) {
+        let is_first = self.broker_budgets.set(budgets).is_ok();
+        assert!(is_first, "the broker's budgets are in use already");
+    }
+
+    pub fn broker_budgets(&self) -> &BrokerBudgets {
+        self.broker_budgets.get_or_init(BrokerBudgets::default)
     }
 
     /// Passes on what this process's replay has synced. Call it before a log is opened.

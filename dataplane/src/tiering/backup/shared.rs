@@ -52,13 +52,12 @@ impl<'a, I: Io> SharedWriter<'a, I> {
             end,
             level,
         };
-        let rate = &self.tier.store.upload_rate;
         let is_full = position + batches.len() >= self.tier.object_bytes() / 2;
         drop(batches);
         if is_full {
             self.flush().await;
         }
-        rate.admit(self.io, piece.bytes as usize).await;
+        self.tier.store.admit_upload(piece.bytes as usize).await;
         piece
     }
 

@@ -2,10 +2,11 @@
 
 use crate::io::Io;
 use crate::log::cleaner::job::{Job, Purpose};
+use crate::log::cleaner::key_map::KeyMap;
 use crate::log::cleaner::pass;
 use crate::log::cleaner::plan::{Plan, is_past_max_lag};
 use crate::log::cleaner::status::{CleanerStatus, TombstoneHold};
-use crate::log::cleaner::types::{CleanError, CleanerLimits, CleaningNeed, PassStats};
+use crate::log::cleaner::types::{CleanError, CleanerLimits, CleaningNeed, MapNeed, PassStats};
 use crate::log::format::cleaner_state::{CLEANER_FILE, CleanerState};
 use crate::log::handle::Log;
 use crate::log::state::LogState;
@@ -44,6 +45,22 @@ impl<'a, I: Io> Cleaner<'a, I> {
     pub fn cleaning_need(&self) -> CleaningNeed {
         let config = self.log.config().compaction;
         config.map_or_else(CleaningNeed::default, |it| Plan::of(self.log, it).need)
+    }
+
+    pub fn map_need(&self) -> MapNeed {
+        let Some(config) = self.log.config().compaction else {
+            return MapNeed::default();
+        };
+        let dirty = Plan::of(self.log, config).dirty;
+        let records = (dirty.end.0 - dirty.start.0) as u64;
+        // Twice the last pass's keys, and more if there are more records.
+        let likely_keys = self.status.last_mapping.get().map_or(records, |last| {
+            (2 * last.keys).saturating_mul(records.div_ceil(last.records.max(1)))
+        });
+        MapNeed {
+            bytes_max: KeyMap::bytes_for(records),
+            likely_bytes: KeyMap::bytes_for(likely_keys.min(records)),
+        }
     }
 
     /// Runs one pass, due or not. It must be awaited to its end; closing or truncating the log cancels it.

@@ -114,7 +114,8 @@ impl<I: Io> Job<I> {
         let io = &self.state().io;
         while bytes > 0 {
             self.check()?;
-            let rate = match self.log.0.cleaner.bytes_per_second.get().max(1) {
+            let limit = self.log.0.cleaner.bytes_per_second.get().max(1);
+            let rate = match limit {
                 rate if self.yields.get() && self.log.is_disk_busy() => {
                     rate.min(BUSY_BYTES_PER_SECOND)
                 }
@@ -123,10 +124,28 @@ impl<I: Io> Job<I> {
             };
             let slice = bytes.min(rate.div_ceil(THROTTLE_SLICES_PER_SECOND));
             let nanos = u128::from(slice) * 1_000_000_000 / u128::from(rate);
-            io.sleep_until(io.now().after_nanos(nanos as u64)).await;
+            let end = io.now().after_nanos(nanos as u64);
+            if limit != u64::MAX {
+                self.wait_for_other_shards(limit, slice).await?;
+            }
+            io.sleep_until(end).await;
             bytes -= slice;
         }
         self.check()
+    }
+
+    /// The limit applies to the passes of all shards together.
+    async fn wait_for_other_shards(&self, limit: u64, bytes: u64) -> Result<(), CleanError> {
+        let io = &self.state().io;
+        let rate = &self.state().shared.broker_budgets().cleaner_rate;
+        rate.set(io.now(), limit);
+        let ticket = rate.charge(io.now(), bytes as usize);
+        while let Some(start) = ticket.and_then(|it| rate.later_start(it, io.now())) {
+            let review = io.now().after_ms(1_000 / THROTTLE_SLICES_PER_SECOND);
+            io.sleep_until(start.min(review)).await;
+            self.check()?;
+        }
+        Ok(())
     }
 
     /// Frees the replaced segments, and removes what a failed job has written.

@@ -60,8 +60,7 @@ impl KeyMap {
         let bitmap_bytes = bytes_max / BITMAP_PARTS;
         let words = records.div_ceil(64).min(bitmap_bytes as u64 / 8) as usize;
         let slots_max = ((bytes_max - 8 * words) / size_of::<Slot>()).max(SLOTS_MIN);
-        let needed = usize::try_from(records.saturating_mul(3) / 2).unwrap_or(usize::MAX);
-        let slots = needed.saturating_add(SLOTS_MIN).min(slots_max);
+        let slots = slots_for(records).min(slots_max);
         let mut chunks = Vec::new();
         for start in (0..slots).step_by(CHUNK_SLOTS) {
             let (mut chunk, length) = (Vec::new(), CHUNK_SLOTS.min(slots - start));
@@ -80,6 +79,16 @@ impl KeyMap {
             queued: Vec::with_capacity(GROUP_KEYS),
             superseded: vec![0; words],
         })
+    }
+
+    /// With this limit, a map for so many records is not cut short.
+    pub(super) fn bytes_for(records: u64) -> usize {
+        let table = slots_for(records).saturating_mul(size_of::<Slot>());
+        table.saturating_add(table / (BITMAP_PARTS - 1))
+    }
+
+    pub(super) fn keys(&self) -> usize {
+        self.keys
     }
 
     /// A hasher to write one key to.
@@ -197,6 +206,11 @@ fn digest_of(key: &SipHasher13) -> Digest {
 }
 
 /// Linear probing slows down quickly in a fuller table.
+fn slots_for(records: u64) -> usize {
+    let needed = usize::try_from(records.saturating_mul(3) / 2).unwrap_or(usize::MAX);
+    needed.saturating_add(SLOTS_MIN)
+}
+
 fn keys_max(slots: usize) -> usize {
     slots * 3 / 4
 }

@@ -14,6 +14,7 @@ use crate::log::cleaner::job::Job;
 use crate::log::cleaner::key_map::KeyMap;
 use crate::log::cleaner::output::Output;
 use crate::log::cleaner::plan::Plan;
+use crate::log::cleaner::status::Mapping;
 use crate::log::cleaner::transactions::{AbortedBatches, Markers};
 use crate::log::cleaner::types::CleanError;
 use crate::log::format::filler::emptied;
@@ -52,6 +53,9 @@ pub(super) async fn run<I: Io>(
             depend_on_markers(log).await?;
         }
         let map_end = mapped.end;
+        let keys = map.keys() as u64;
+        let mapping = (map_end >= dirty.end).then_some(Mapping { keys, records });
+        log.0.cleaner.last_mapping.set(mapping);
         segments.retain(|segment| segment.base < map_end);
         let mut pass = Pass {
             job,

@@ -13,6 +13,8 @@ pub(crate) struct CleanerStatus {
     /// A job has the closed segments. Retention skips the log; truncation and closing cancel the job and wait for it.
     pub(crate) is_running: Cell<bool>,
     pub(super) bytes_per_second: Cell<u64>,
+    /// `None` before the first pass, and after one whose map was too small.
+    pub(super) last_mapping: Cell<Option<Mapping>>,
     /// How far the leader has cleaned. A follower catches up with it, whatever its dirty ratio.
     pub(super) leader_cleaned: Cell<Offset>,
     /// As a leader: how far all assigned replicas have cleaned. Unlike the floor, it falls when a replica is added.
@@ -23,6 +25,13 @@ pub(crate) struct CleanerStatus {
     pub(super) holds: Cell<usize>,
     pub(super) held_from: Cell<Offset>,
     pub(super) repair: RepairExchange,
+}
+
+/// How many keys a pass found in how many offsets.
+#[derive(Clone, Copy)]
+pub(super) struct Mapping {
+    pub(super) keys: u64,
+    pub(super) records: u64,
 }
 
 /// Keeps the tombstones whose values the log still had when it was taken, until it is dropped.

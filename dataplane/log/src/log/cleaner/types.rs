@@ -9,8 +9,17 @@ use crate::log::types::{LogError, Offset, ReadError};
 pub struct CleanerLimits {
     /// Memory for the key map. Keys that do not fit are left to the next pass.
     pub map_bytes: usize,
-    /// For reads and writes together. `u64::MAX` means no limit.
+    /// For the reads and writes of all shards together. `u64::MAX` means no limit.
     pub bytes_per_second: u64,
+}
+
+/// The memory that the key map of the next pass can use.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct MapNeed {
+    /// If every dirty record has a key of its own.
+    pub bytes_max: usize,
+    /// If keys repeat about as often as in the last pass.
+    pub likely_bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,6 +1,6 @@
 //! A bounded cache of what was read from the object store. A lookup never waits: it starts the load and names who is to be woken.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -8,6 +8,7 @@ use control_api::tiering::ObjectId;
 
 use crate::io::objects::StoreError;
 use crate::io::{Instant, Io};
+use crate::log::budgets::remote_memory::CacheSize;
 use crate::task::event::Event;
 
 /// A failed load is the response to lookups for this long.
@@ -18,6 +19,8 @@ const UNREAD_MS_MIN: u64 = 2_000;
 const FULL_RETRY_MS: u64 = 100;
 /// Reading ahead evicts only spent items, and those that were idle for this long.
 const IDLE_MS: u64 = 60_000;
+/// A cache without a lookup for this long leaves its part of the broker's memory to the others.
+const ACTIVE_MS: u64 = 5_000;
 
 /// What an item is charged beside its own bytes.
 const OVERHEAD_BYTES: usize = 512;
@@ -81,7 +84,8 @@ struct Items<T> {
 /// It may exceed its size by one item, so that the largest batch can be read.
 pub(crate) struct Cache<I: Io, T> {
     io: I,
-    bytes_max: usize,
+    size: RefCell<CacheSize>,
+    last_lookup: Cell<Instant>,
     /// How long read and unread items are safe from other readers.
     ages_min: [u64; 2],
     items: Rc<RefCell<Items<T>>>,
@@ -89,7 +93,7 @@ pub(crate) struct Cache<I: Io, T> {
 
 impl<I: Io, T: Item> Cache<I, T> {
     /// With `is_read_in_parts`, an item stays for its reader until [`Cache::mark_spent`], or until that reader pauses.
-    pub(crate) fn new(io: I, bytes_max: usize, is_read_in_parts: bool) -> Self {
+    pub(crate) fn new(io: I, size: CacheSize, is_read_in_parts: bool) -> Self {
         let items = Items {
             slots: BTreeMap::new(),
             ranks: BTreeSet::new(),
@@ -98,7 +102,8 @@ impl<I: Io, T: Item> Cache<I, T> {
         };
         Cache {
             io,
-            bytes_max,
+            size: RefCell::new(size),
+            last_lookup: Cell::default(),
             ages_min: [
                 if is_read_in_parts { UNREAD_MS_MIN } else { 0 },
                 UNREAD_MS_MIN,
@@ -108,7 +113,24 @@ impl<I: Io, T: Item> Cache<I, T> {
     }
 
     pub(crate) fn bytes_max(&self) -> usize {
-        self.bytes_max
+        self.size.borrow().bytes()
+    }
+
+    /// Grows or shrinks the cache to its part of the broker's memory.
+    pub(crate) fn review_size(&self) {
+        let now = self.io.now();
+        let mut size = self.size.borrow_mut();
+        let mut items = self.items.borrow_mut();
+        let is_active = size.is_active() && now < self.last_lookup.get().after_ms(ACTIVE_MS);
+        size.adjust(is_active, items.bytes);
+        // What was read ahead for a reader that pauses stays, unless another shard needs the room.
+        let ages = if size.is_pool_short() {
+            self.ages_min
+        } else {
+            [IDLE_MS; 2]
+        };
+        items.evict(size.bytes(), now, ages);
+        size.adjust(is_active, items.bytes);
     }
 
     /// Without a waiter this reads ahead: it leaves a quarter of the cache to other lookups, and does not count as a use.
@@ -121,6 +143,10 @@ impl<I: Io, T: Item> Cache<I, T> {
         load: impl FnOnce() -> F,
     ) -> Result<T, Miss> {
         let (now, mut items) = (self.io.now(), self.items.borrow_mut());
+        self.last_lookup.set(now);
+        if !self.size.borrow().is_active() {
+            self.size.borrow_mut().adjust(true, items.bytes);
+        }
         match items.slots.get_mut(&key).map(|slot| &mut slot.state) {
             Some(State::Loading(waiters)) => {
                 let is_new = |new: &&Rc<dyn Waiter>| !waiters.iter().any(|it| Rc::ptr_eq(it, new));
@@ -144,10 +170,10 @@ impl<I: Io, T: Item> Cache<I, T> {
         let bytes = bytes + OVERHEAD_BYTES;
         let has_room = match waiter {
             Some(_) => {
-                items.evict(self.bytes_max.saturating_sub(bytes), now, self.ages_min);
-                items.bytes < self.bytes_max
+                items.evict(self.bytes_max().saturating_sub(bytes), now, self.ages_min);
+                items.bytes < self.bytes_max()
             }
-            None => (self.bytes_max / 4 * 3)
+            None => (self.bytes_max() / 4 * 3)
                 .checked_sub(bytes)
                 .is_some_and(|left| items.evict(left, now, [IDLE_MS; 2])),
         };
@@ -178,7 +204,7 @@ impl<I: Io, T: Item> Cache<I, T> {
     pub(crate) fn insert(&self, key: Key, item: T) {
         let (now, mut items) = (self.io.now(), self.items.borrow_mut());
         let bytes = item.memory_bytes() + OVERHEAD_BYTES;
-        if items.evict(self.bytes_max.saturating_sub(bytes), now, self.ages_min) {
+        if items.evict(self.bytes_max().saturating_sub(bytes), now, self.ages_min) {
             let rank = (Use::Read, now, key);
             let state = State::Loaded(Ok(item), rank);
             items.remove(key);

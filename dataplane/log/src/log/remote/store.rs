@@ -9,6 +9,8 @@ use std::sync::Arc;
 
 use crate::io::objects::{Cause, Encode, ObjectStore, StoreError, StoreFuture};
 use crate::io::{Instant, Io, Slice};
+use crate::log::budgets::BrokerBudgets;
+use crate::log::budgets::rate::Rate;
 use crate::metrics::tiering::TieringMetrics;
 use crate::task::log_limit::LogLimit;
 use crate::task::select;
@@ -19,8 +21,6 @@ const TIMEOUT_MS: u64 = 60_000;
 const LIST_TIMEOUT_MS: u64 = 600_000;
 /// For a store that detects silence. It only ends a transfer that is uselessly slow.
 const TRANSFER_MS_MAX: u64 = 3_600_000;
-/// A request that waits for its rate notices a new one after this long.
-const RATE_REVIEW_MS: u64 = 1_000;
 
 /// A store counts as repaired once no request has failed for this long.
 const QUIET_MS: u64 = 5_000;
@@ -32,6 +32,9 @@ pub struct Store<I: Io> {
     io: I,
     objects: Option<Rc<dyn ObjectStore>>,
     pub metrics: TieringMetrics,
+    /// This shard's own, which follows its backlog.
+    pub upload_pace: Rate,
+    /// The limits of the whole broker.
     pub upload_rate: Rate,
     pub read_rate: Rate,
     failure_lines: LogLimit,
@@ -48,62 +51,20 @@ struct Outage {
     quiet_until: Instant,
 }
 
-/// A limit in bytes per second. A request may start once those before it are paid for.
-#[derive(Default)]
-pub struct Rate {
-    /// 0 for no limit.
-    bytes_per_second: Cell<u64>,
-    paid_at: Cell<Instant>,
-}
-
-impl Rate {
-    /// What is not paid for yet is paid at the new rate.
-    pub fn set(&self, now: Instant, bytes_per_second: u64) {
-        let before = self.bytes_per_second.replace(bytes_per_second);
-        let owed = u128::from(self.paid_at.get().max(now).nanos_since(now)) * u128::from(before);
-        let nanos = owed.checked_div(bytes_per_second.into()).unwrap_or(0);
-        self.paid_at
-            .set(now.after_nanos(nanos.try_into().unwrap_or(u64::MAX)));
-    }
-
-    pub(crate) fn bytes_per_second(&self) -> usize {
-        match self.bytes_per_second.get() {
-            0 => usize::MAX,
-            rate => rate as usize,
-        }
-    }
-
-    /// Whether a request would have to wait now.
-    pub(crate) fn is_exhausted(&self, now: Instant) -> bool {
-        now < self.paid_at.get()
-    }
-
-    pub async fn admit<I: Io>(&self, io: &I, bytes: usize) {
-        while self.is_exhausted(io.now()) {
-            let review = io.now().after_ms(RATE_REVIEW_MS);
-            io.sleep_until(review.min(self.paid_at.get())).await;
-        }
-        self.charge(io.now(), bytes);
-    }
-
-    pub(crate) fn charge(&self, now: Instant, bytes: usize) {
-        let nanos = (bytes as u64 * 1_000_000_000).checked_div(self.bytes_per_second.get());
-        (self.paid_at).update(|at| at.max(now).after_nanos(nanos.unwrap_or(0)));
-    }
-}
-
 impl<I: Io> Store<I> {
     pub(crate) fn new(
         io: I,
         objects: Option<Rc<dyn ObjectStore>>,
+        budgets: &BrokerBudgets,
         metrics: TieringMetrics,
     ) -> Self {
         Store {
             io,
             objects,
             metrics,
-            upload_rate: Rate::default(),
-            read_rate: Rate::default(),
+            upload_pace: Rate::default(),
+            upload_rate: budgets.upload_rate.clone(),
+            read_rate: budgets.read_rate.clone(),
             failure_lines: LogLimit::default(),
             last_failure: Cell::default(),
             outage: RefCell::default(),
@@ -112,6 +73,22 @@ impl<I: Io> Store<I> {
 
     pub fn is_configured(&self) -> bool {
         self.objects.is_some()
+    }
+
+    pub(crate) fn upload_bytes_per_second(&self) -> usize {
+        (self.upload_pace.bytes_per_second()).min(self.upload_rate.bytes_per_second())
+    }
+
+    /// Waits until so many bytes may be uploaded.
+    pub async fn admit_upload(&self, bytes: usize) {
+        self.upload_pace.admit(&self.io, bytes).await;
+        self.upload_rate.admit(&self.io, bytes).await;
+    }
+
+    /// For bytes beyond those that were admitted.
+    pub(crate) fn charge_upload(&self, bytes: usize) {
+        self.upload_pace.charge(self.io.now(), bytes);
+        self.upload_rate.charge(self.io.now(), bytes);
     }
 
     /// The last failure since the previous call.
@@ -267,18 +244,4 @@ impl<I: Io> Store<I> {
 
 pub fn corrupt(name: &str, error: impl Display) -> StoreError {
     Cause::Corrupt.error(format!("cannot read {name}: {error}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_new_rate_applies_to_what_is_still_owed() {
-        let (rate, at) = (Rate::default(), |ms| Instant(0).after_ms(ms));
-        rate.set(at(0), 1_000);
-        rate.charge(at(0), 3_000);
-        rate.set(at(1_000), 4_000);
-        assert!(rate.is_exhausted(at(1_499)) && !rate.is_exhausted(at(1_500)));
-    }
 }

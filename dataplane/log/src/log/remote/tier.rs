@@ -5,23 +5,23 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use control_api::tiering::ObjectId;
-use futures_intrusive::sync::LocalSemaphore;
+use futures_intrusive::sync::{LocalSemaphore, LocalSemaphoreReleaser};
 
 use super::cache::{Cache, Item, Miss, Waiter};
 use super::format::{Block, Directory, Entry, Kind, Manifest, ObjectIndex};
 use super::read_ahead::ReadWindows;
 use super::store::Store;
 use crate::io::objects::{Cause, ObjectStore, StoreError};
-use crate::io::{BLOCK_BYTES, Instant, Io, Slice};
+use crate::io::{BLOCK_BYTES, Charge, Instant, Io, Slice};
 use crate::limits::Budgets;
+use crate::log::budgets::BrokerBudgets;
+use crate::log::budgets::remote_memory::{CacheSize, METADATA_SHARE, RemoteMemory};
 use crate::metrics::tiering::TieringMetrics;
 use crate::task::event::Event;
 use crate::task::select;
 
 /// The estimate for a manifest, whose size is not known before it is read. It is that of a full page.
 const MANIFEST_BYTES: usize = 16 << 10;
-/// The part of the cache's memory for manifests, and the same for indexes.
-const METADATA_SHARE: usize = 8;
 /// Room for the index, so that appending it rarely moves the batches.
 const INDEX_BYTES: usize = 4 << 10;
 const SPARE_UPLOAD_MS: u64 = 10_000;
@@ -54,6 +54,13 @@ impl Default for ObjectSizes {
 pub struct StoreAccess {
     pub store: Option<Rc<dyn ObjectStore>>,
     pub sizes: ObjectSizes,
+    pub budgets: BrokerBudgets,
+}
+
+/// The memory of one upload, until it is dropped.
+pub enum UploadMemory<'a> {
+    Own(LocalSemaphoreReleaser<'a>),
+    Borrowed(Charge),
 }
 
 pub struct RemoteTier<I: Io> {
@@ -63,7 +70,8 @@ pub struct RemoteTier<I: Io> {
     /// The size of the next object. It is below the full size while the store is slow.
     object_bytes: Cell<usize>,
     /// One permit for each byte.
-    pub upload_memory: LocalSemaphore,
+    upload_memory: LocalSemaphore,
+    broker_memory: RemoteMemory,
     pub(super) read_windows: ReadWindows,
     /// The memory of the last large upload, and when that ended. Faulting in new memory would cost more than filling it.
     spare_upload: Cell<Option<(Vec<u8>, Instant)>>,
@@ -95,16 +103,19 @@ impl<I: Io> RemoteTier<I> {
     pub fn new(io: I, access: StoreAccess, budgets: &Budgets, metrics: TieringMetrics) -> Self {
         let metadata_bytes = budgets.remote_reads / METADATA_SHARE;
         let upload_bytes = budgets.remote_uploads.max(access.sizes.object_bytes);
+        let store = Store::new(io.clone(), access.store, &access.budgets, metrics);
+        let broker_memory = access.budgets.remote_memory;
         RemoteTier {
-            store: Rc::new(Store::new(io.clone(), access.store, metrics)),
+            store: Rc::new(store),
             sizes: access.sizes,
             object_bytes: Cell::new(access.sizes.object_bytes),
             read_windows: ReadWindows::default(),
             upload_memory: LocalSemaphore::new(true, upload_bytes),
             spare_upload: Cell::default(),
-            blocks: Cache::new(io.clone(), budgets.remote_reads - 2 * metadata_bytes, true),
-            manifests: Cache::new(io.clone(), metadata_bytes, false),
-            indexes: Cache::new(io.clone(), metadata_bytes, false),
+            blocks: Cache::new(io.clone(), broker_memory.cache_size(), true),
+            manifests: Cache::new(io.clone(), CacheSize::fixed(metadata_bytes), false),
+            indexes: Cache::new(io.clone(), CacheSize::fixed(metadata_bytes), false),
+            broker_memory,
             io,
         }
     }
@@ -138,6 +149,17 @@ impl<I: Io> RemoteTier<I> {
         result
     }
 
+    /// Borrows from the broker rather than wait for this shard's other uploads.
+    pub(super) async fn reserve_upload(&self, bytes: usize) -> UploadMemory<'_> {
+        if let Some(own) = self.upload_memory.try_acquire(bytes) {
+            return UploadMemory::Own(own);
+        }
+        match self.broker_memory.try_borrow(bytes) {
+            Some(charge) => UploadMemory::Borrowed(charge),
+            None => UploadMemory::Own(self.upload_memory.acquire(bytes).await),
+        }
+    }
+
     /// An empty buffer for an object with up to `bytes_max` of batches.
     pub(super) fn upload_buffer(&self, bytes_max: usize) -> Vec<u8> {
         if bytes_max < self.sizes.object_bytes / 2 {
@@ -156,7 +178,9 @@ impl<I: Io> RemoteTier<I> {
         }
     }
 
-    pub fn free_idle_upload_buffer(&self) {
+    /// Must be called every second.
+    pub fn free_idle_memory(&self) {
+        self.blocks.review_size();
         let is_recent = |(_, at): &(_, Instant)| self.io.now() < at.after_ms(SPARE_UPLOAD_MS);
         (self.spare_upload).set(self.spare_upload.take().filter(is_recent));
     }

@@ -114,17 +114,17 @@ pub fn upload_until<'a, I: Io>(
             .bytes_from(from)
             .saturating_sub(log.bytes_from(object_end)) as usize;
         let sizes = tier.sizes;
-        let rate = tier.store.upload_rate.bytes_per_second();
+        let rate = tier.store.upload_bytes_per_second();
         let bytes_max = (estimate.min(rate) + sizes.block_bytes).min(tier.object_bytes());
         // The rate paces the reads from the disk too.
         let charged = estimate.min(bytes_max);
-        tier.store.upload_rate.admit(&tier.io, charged).await;
-        let memory = tier.upload_memory.acquire(bytes_max).await;
+        tier.store.admit_upload(charged).await;
+        let memory = tier.reserve_upload(bytes_max).await;
         let id = tier.new_id(sequence);
         let built = build(tier, source, id, from..object_end, bytes_max).await;
         let next = built.as_ref().map_or(end, |(entry, _)| entry.end());
         let bytes = built.as_ref().map_or(0, |(_, bytes)| bytes.len());
-        (tier.store.upload_rate).charge(tier.io.now(), bytes.saturating_sub(charged));
+        tier.store.charge_upload(bytes.saturating_sub(charged));
         Some(((built, memory), next))
     });
     let puts = objects.map(move |(built, memory)| async move {
