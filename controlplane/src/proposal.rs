@@ -14,6 +14,7 @@ use self::config_size::ConfigBudget;
 use crate::meta::{check_topic_name, config_items as items, find_configs};
 use crate::rules::Rules;
 use config_tables::backup::BackupConfig;
+use config_tables::balancer::LEADER_RACKS;
 use config_tables::config_key::{ConfigKey, ConfigType};
 use config_tables::group_config::{check_group_config, group_key};
 use config_tables::topic_config::{
@@ -180,6 +181,9 @@ fn check_balancer(
     let text = match (name == BROKER_STATE, broker) {
         _ if !name.starts_with(KEY_PREFIX) => return Ok(()),
         _ if level < Level::BALANCING => format!("{name} needs feature level {}", Level::BALANCING),
+        _ if name == LEADER_RACKS && level < Level::SAFE_DEFAULTS => {
+            format!("{name} needs feature level {}", Level::SAFE_DEFAULTS)
+        }
         (true, None) => format!("{name} cannot be a cluster-wide default: name a broker"),
         (false, Some(_)) => format!("{name} cannot be set for a single broker"),
         (true, Some(_)) | (false, None) => return Ok(()),

@@ -10,6 +10,7 @@ pub const BROKER_STATE: &str = "balancer.broker.state";
 pub const BYTES_PER_SECOND: &str = "balancer.bytes.per.second";
 pub const DELAY_MS: &str = "balancer.delay.ms";
 pub const DISK_MAX_PERCENT: &str = "balancer.disk.max.percent";
+pub const LEADER_RACKS: &str = "balancer.leader.racks";
 pub const MODE: &str = "balancer.mode";
 pub const MOVES_PER_BROKER: &str = "balancer.moves.per.broker";
 pub const REPLACE_AFTER_MS: &str = "balancer.replace.after.ms";
@@ -62,4 +63,11 @@ impl BalancerConfig {
             replace_after: Duration::from_millis(number(REPLACE_AFTER_MS)),
         }
     }
+}
+
+/// The racks whose brokers should lead, from the cluster-wide broker configs. Empty for any.
+pub fn leader_racks(configs: Option<&BTreeMap<String, String>>) -> Vec<&str> {
+    let list = configs.and_then(|it| it.get(LEADER_RACKS));
+    let racks = list.into_iter().flat_map(|it| it.split(',')).map(str::trim);
+    racks.filter(|it| !it.is_empty()).collect()
 }

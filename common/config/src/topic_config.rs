@@ -173,6 +173,8 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
     int(balancer::DISK_MAX_PERCENT, "80", 10, None)
         .at_most(100)
         .documented("Disk use above which the balancer moves replicas off a broker."),
+    list(balancer::LEADER_RACKS)
+        .documented("Racks whose brokers the balancer makes the preferred leaders, of each partition that has a replica there."),
     string(balancer::MODE, "on", &["off", "plan", "on"], None)
         .documented("Whether the balancer moves replicas by itself, or only shows its plan. It empties decommissioned and removed brokers in every mode."),
     int(balancer::MOVES_PER_BROKER, "4", 1, None)

@@ -2,6 +2,7 @@
 
 mod generated;
 mod healing;
+mod leader_racks;
 mod loads;
 mod scenarios;
 

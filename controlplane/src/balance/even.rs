@@ -94,7 +94,7 @@ impl<'p, 'a> Evener<'p, 'a> {
             }
         }
         Evener {
-            open: (0..size).filter(|&it| plan.is_open(it)).collect(),
+            open: plan.sharing(load),
             plan,
             load,
             totals,
@@ -290,8 +290,10 @@ impl<'p, 'a> Evener<'p, 'a> {
         match self.load {
             _ if partition.movable != Movable::All || !self.load.counts(partition) => None,
             _ if self.plan.loaded.contains(&self.plan.brokers[to].id) => None,
-            Load::Replicas => self.plan.replaced_position(index, from, to),
-            Load::Leaders if partition.replicas[0] == from && self.plan.is_open(to) => {
+            Load::Replicas => self.plan.evening_position(index, from, to),
+            Load::Leaders
+                if partition.replicas[0] == from && self.open.binary_search(&to).is_ok() =>
+            {
                 self.plan.position(index, to)
             }
             Load::Leaders => None,

@@ -4,8 +4,9 @@
 //! 1. Each partition has its replication factor, on brokers that may hold it.
 //! 2. A partition's replicas are spread over the racks.
 //! 3. No disk is above the limit.
-//! 4. Brokers have equal bytes and traffic for each shard, and equally many small idle replicas.
-//! 5. The same for preferred leaders. This only reorders replicas, so it copies nothing.
+//! 4. Preferred leaders are in the racks that the operator has named, if any (`leader_racks.rs`).
+//! 5. Brokers have equal bytes and traffic for each shard, and equally many small idle replicas.
+//! 6. The same for preferred leaders, within those racks. This only reorders replicas, so it copies nothing.
 //!
 //! `plan.rs` has the model and the first three goals, and `weighted.rs` and `even.rs` the others.
 //! `topics reassign` runs them to the end for one topic.
@@ -15,6 +16,7 @@
 mod destinations;
 mod even;
 mod headroom;
+mod leader_racks;
 mod monitor;
 mod plan;
 mod round;

@@ -57,6 +57,7 @@ pub(crate) struct Broker<'a> {
     pub(super) disk: Option<Disk>,
     /// A move to it has failed recently, so it gets no new copy.
     pub(super) is_avoided: bool,
+    pub(super) is_in_leader_rack: bool,
 }
 
 impl<'a> Broker<'a> {
@@ -76,6 +77,7 @@ impl<'a> Broker<'a> {
             slots: usize::MAX,
             disk: Some(disk),
             is_avoided: false,
+            is_in_leader_rack: false,
         }
     }
 }

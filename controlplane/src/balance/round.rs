@@ -10,7 +10,7 @@ use super::standing::{self, Standing};
 use super::weighted::WeightedEvener;
 use crate::command::AvoidedBrokers;
 use crate::meta::MetaState;
-use config_tables::balancer::{BalancerConfig, Mode};
+use config_tables::balancer::{BalancerConfig, Mode, leader_racks};
 use control_api::balancing::{
     AutomaticMove, BalancerStatus, BlockedMove, BrokerLoad, BrokerState, MoveReason, MoveStatus,
     Obstacle, ShardLoad,
@@ -117,6 +117,7 @@ struct Cluster<'a> {
     seen: &'a Observations,
     holders: &'a BTreeSet<BrokerId>,
     config: BalancerConfig,
+    leader_racks: Vec<&'a str>,
     partitions: Vec<PartitionView<'a>>,
     disks: BTreeMap<BrokerId, Disk>,
     standings: BTreeMap<BrokerId, Standing>,
@@ -144,6 +145,7 @@ impl<'a> Cluster<'a> {
             seen,
             holders,
             config,
+            leader_racks: leader_racks(image.broker_configs.get(&None)),
             partitions,
             disks,
             standings: standings.collect(),
@@ -276,6 +278,8 @@ impl<'a> Cluster<'a> {
         }
         if is_automatic {
             self.improve(&mut plan, silent.is_empty() && !is_replacing, &mut pass);
+            plan.order_changed_partitions();
+            (pass.notes).extend(plan.leader_racks_note(&self.leader_racks));
         }
         pass.moves = self.changes(&plan);
         pass
@@ -302,6 +306,7 @@ impl<'a> Cluster<'a> {
                 slots: self.config.moves_per_broker.saturating_sub(busy),
                 disk: self.disks.get(id).copied(),
                 is_avoided: avoided.contains(id),
+                is_in_leader_rack: rack.is_some_and(|it| self.leader_racks.contains(&it)),
                 ..Broker::new(*id, rack, access)
             }
         });
@@ -489,7 +494,8 @@ impl<'a> Cluster<'a> {
             ));
             pass.progress.is_busy = true;
         }
-        if is_calm {
+        let has_reordered = is_settled && plan.prefer_leader_racks(LEADERS_BUDGET.steps);
+        if is_calm && !has_reordered {
             self.even_out(plan, pass);
         }
     }

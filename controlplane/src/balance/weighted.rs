@@ -98,13 +98,13 @@ impl<'p, 'a> WeightedEvener<'p, 'a> {
             ]
         }));
         let counted = if load == Load::Leaders { 1 } else { usize::MAX };
-        let open = Vec::from_iter((0..plan.brokers.len()).filter(|&it| plan.is_open(it)));
+        let open = plan.sharing(load);
         let weights: usize = open.iter().map(|&it| plan.brokers[it].weight).sum();
         let mut levels = vec![[0.0; 2]; plan.brokers.len()];
         let mut mean = [0.0; 2];
         for (partition, amount) in plan.partitions.iter().zip(&amounts) {
             let brokers = partition.replicas.iter().take(counted);
-            for &broker in brokers.filter(|&&it| plan.is_open(it)) {
+            for &broker in brokers.filter(|it| open.binary_search(it).is_ok()) {
                 add(
                     &mut levels[broker],
                     *amount,
@@ -371,7 +371,7 @@ impl<'p, 'a> WeightedEvener<'p, 'a> {
             return None;
         }
         match self.load {
-            Load::Replicas => self.plan.replaced_position(index, pair.from, pair.to),
+            Load::Replicas => self.plan.evening_position(index, pair.from, pair.to),
             Load::Leaders if partition.replicas[0] == pair.from => {
                 self.plan.position(index, pair.to)
             }
