@@ -174,7 +174,10 @@ fn check_balancer(
     resource: &ConfigResource,
     operation: &ConfigOperation,
 ) -> Result<(), ControlError> {
-    let (ConfigOperation::Set(name, _), ConfigResource::Broker(broker)) = (operation, resource)
+    let (
+        ConfigOperation::Set(name, _) | ConfigOperation::Append(name, _),
+        ConfigResource::Broker(broker),
+    ) = (operation, resource)
     else {
         return Ok(());
     };

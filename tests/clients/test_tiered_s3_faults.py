@@ -32,6 +32,8 @@ TOPIC, RECORDS, RECORD_BYTES = "events", 100, 24 << 10
 SLOW_DOWN, INTERNAL_ERROR = error(503, "SlowDown"), error(500, "InternalError")
 # S3's limit for a page of a listing.
 KEYS_PER_REQUEST = 1000
+# A plaintext endpoint needs none.
+NO_CA_CERTIFICATES = {"SSL_CERT_FILE": "/dev/null", "SSL_CERT_DIR": "/nonexistent"}
 
 
 class ProxiedCluster(Launcher):
@@ -42,15 +44,16 @@ class ProxiedCluster(Launcher):
     def __init__(self, data, store, proxy):
         super().__init__(data, 9092, controllers=1, brokers=1)
         self.store, self.proxy, self.prefix = store, proxy, data.name
+        self.keys_file = store.keys_file
 
     def flags(self, kind, number):
         tiering = {"tiered_store": f"s3://{seaweedfs.BUCKET}/{self.prefix}", "tiered_endpoint": self.proxy.endpoint}
-        tiering |= {"tiered_keys_file": self.store.keys_file, "tiered_delete_delay": "1s"}
+        tiering |= {"tiered_keys_file": self.keys_file, "tiered_delete_delay": "1s"}
         tiering |= {"tiered_snapshot_interval": "1s", "tiered_restore_window": "0s"}
         return super().flags(kind, number) | (tiering if kind == "broker" else {})
 
     def start_broker(self):
-        self.spawn("broker", 1)
+        self.spawn("broker", 1, environment=NO_CA_CERTIFICATES)
         self.wait_ready()
 
     def start(self):
@@ -176,6 +179,23 @@ def test_a_cut_upload_is_repeated_and_a_cut_download_is_resumed(cluster, proxy):
     cluster.assert_all_records_are_read()
     assert any(it.headers["Range"] != cut[range_end(it)] for it in proxy.requests("get") if is_data(it)), "no download was resumed"
     assert cluster.errors("unavailable") == 0
+
+
+def test_a_replaced_keys_file_is_used_and_a_broken_one_is_not(cluster, store, tmp_path):
+    def replace_keys(text):
+        (tmp_path / "new").write_text(text)
+        (tmp_path / "new").rename(cluster.keys_file)
+
+    cluster.keys_file = tmp_path / "keys"
+    replace_keys("aws_access_key_id=expired\naws_secret_access_key=expired\n")
+    cluster.start()
+    wait_until(lambda: cluster.errors("denied"), "the old keys to be refused")
+    replace_keys(store.keys_file.read_text())
+    cluster.wait_for_uploads()
+    replace_keys(f"aws_secret_access_key={seaweedfs.SECRET}\n")
+    wait_until(lambda: "it has no aws_access_key_id" in cluster.log(), "a warning")
+    cluster.assert_all_records_are_read()
+    assert seaweedfs.SECRET not in cluster.log()
 
 
 def test_a_put_whose_response_is_lost_is_repeated(cluster, proxy):

@@ -181,11 +181,13 @@ impl<I: Io> Cleaner<I> {
             let limit = self.settings().1.map_bytes;
             // Logs with many records and few keys would otherwise be cleaned one at a time.
             let wanted = if claim.is_contended() {
-                need.likely_bytes.max(limit / shard.peers.count())
+                need.likely_bytes
             } else {
-                limit
+                need.bytes_max
             };
-            if claim.try_take(wanted.min(need.bytes_max).min(limit), limit) {
+            // More records may become dirty before the pass begins.
+            let share = limit / shard.peers.count();
+            if claim.try_take(wanted.clamp(share, limit), limit) {
                 return Some(claim);
             }
             let retry = shard.io.now().after_ms(MAP_POLL_MS);

@@ -181,6 +181,8 @@ async fn run(
     let mut budgets = dataplane::limits::Budgets::default();
     if control.borrow().has_small_budgets {
         budgets.transactional_ids = 0;
+        // The shards then lend each other memory for remote reads.
+        budgets.remote_reads = 1 << 20;
     }
     let shape = Shape {
         budgets,

@@ -88,12 +88,7 @@ pub(super) async fn copy<I: Io>(shard: &Shard<I>, request: &CopyRequest) -> Vec<
     let pass = Pass {
         shard,
         names: &names,
-        shared: SharedWriter::new(
-            &shard.io,
-            &shard.partitions.remote,
-            &names,
-            request.sequence,
-        ),
+        shared: SharedWriter::new(&shard.partitions.remote, &names, request.sequence),
         sequence: request.sequence,
         started,
         upkeep_deadline: started.after_ms((request.interval_ms / 2).min(PASS_MS)),

@@ -12,7 +12,6 @@ use crate::log::remote::tier::RemoteTier;
 use crate::messages::catalog::{BackupNames, Piece};
 
 pub(super) struct SharedWriter<'a, I: Io> {
-    io: &'a I,
     tier: &'a RemoteTier<I>,
     names: &'a BackupNames,
     id: Cell<ObjectId>,
@@ -23,14 +22,8 @@ pub(super) struct SharedWriter<'a, I: Io> {
 }
 
 impl<'a, I: Io> SharedWriter<'a, I> {
-    pub(super) fn new(
-        io: &'a I,
-        tier: &'a RemoteTier<I>,
-        names: &'a BackupNames,
-        sequence: u64,
-    ) -> Self {
+    pub(super) fn new(tier: &'a RemoteTier<I>, names: &'a BackupNames, sequence: u64) -> Self {
         SharedWriter {
-            io,
             tier,
             names,
             id: Cell::new(tier.new_id(sequence)),

@@ -68,12 +68,12 @@
 {{- $tiered := .Values.tieredStorage }}
 {{- $account := $tiered.serviceAccount }}
 {{- $needStore := list "endpoint" "region" "keysSecretName" "instanceCredentials" }}
-{{- if regexMatch "^s3://[A-Za-z0-9._-]+(/.*)?$" $tiered.store }}
-{{- $needStore = list }}
+{{- if regexMatch "^(s3://|gs://|az://[A-Za-z0-9._-]+/)[A-Za-z0-9._-]+(/.*)?$" $tiered.store }}
+{{- $needStore = ternary list (list "region") (hasPrefix "s3://" $tiered.store) }}
 {{- if and $tiered.keysSecretName $tiered.instanceCredentials }}
 {{- $problems = append $problems "tieredStorage has both keysSecretName and instanceCredentials: choose one" }}
 {{- else if not (or $tiered.keysSecretName $tiered.instanceCredentials) }}
-{{- $problems = append $problems "an S3 store needs tieredStorage.keysSecretName or tieredStorage.instanceCredentials" }}
+{{- $problems = append $problems "a bucket needs tieredStorage.keysSecretName or tieredStorage.instanceCredentials" }}
 {{- end }}
 {{- else if hasPrefix "/" $tiered.store }}
 {{- $isMounted := false }}
@@ -85,7 +85,7 @@
 {{- end }}
 {{- else if $tiered.store }}
 {{- $needStore = list }}
-{{- $problems = append $problems "tieredStorage.store must be s3://BUCKET, s3://BUCKET/PREFIX or an absolute path" }}
+{{- $problems = append $problems "tieredStorage.store must be s3://BUCKET, gs://BUCKET or az://ACCOUNT/CONTAINER, each with an optional /PREFIX, or an absolute path" }}
 {{- else if $tiered.deleteDelay }}
 {{- $problems = append $problems "tieredStorage.deleteDelay is set, but tieredStorage.store is empty" }}
 {{- end }}

@@ -60,16 +60,21 @@ impl Rig {
         configs: &[(&str, &str)],
     ) -> Rig {
         let is_tiered = configs.contains(&("remote.storage.enable", "true"));
-        Rig::build(replicas, level, seed, configs, is_tiered)
+        Rig::build((replicas, 1), level, seed, configs, is_tiered)
     }
 
     /// The brokers have an object store, also if the topic is not tiered.
     pub(crate) fn with_store(replicas: i32) -> Rig {
-        Rig::build(replicas, Level::NEWEST, 0, &[], true)
+        Rig::build((replicas, 1), Level::NEWEST, 0, &[], true)
+    }
+
+    /// One broker with an object store.
+    pub(crate) fn with_shards(shards: usize, configs: &[(&str, &str)]) -> Rig {
+        Rig::build((1, shards), Level::NEWEST, 0, configs, true)
     }
 
     fn build(
-        replicas: i32,
+        (replicas, shards): (i32, usize),
         level: Level,
         seed: u64,
         configs: &[(&str, &str)],
@@ -82,7 +87,7 @@ impl Rig {
         let cluster = Cluster::with_store(
             ControlPlane::at(level),
             options,
-            (replicas, 1),
+            (replicas, shards),
             None,
             has_store,
         );

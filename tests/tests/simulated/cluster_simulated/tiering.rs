@@ -161,6 +161,37 @@ fn offsets_cover_both_tiers_after_a_restart() {
 }
 
 #[test]
+fn one_partition_gets_the_whole_upload_and_read_rate_of_a_broker_with_many_shards() {
+    const RATE: u64 = 4_000;
+    let configs = [
+        ("remote.storage.enable", "true"),
+        ("local.retention.bytes", "1"),
+    ];
+    let mut rig = Rig::with_shards(4, &configs);
+    let rate = RATE.to_string();
+    let rates = [
+        ("remote.log.manager.copy.max.bytes.per.second", &*rate),
+        ("remote.log.manager.fetch.max.bytes.per.second", &*rate),
+    ];
+    (rig.cluster).set_configs(ConfigResource::Broker(None), &rates);
+    rig.cluster.pass(2_000);
+    let upload_ms = rig.time(|rig| {
+        rig.write(60);
+        rig.wait_until("the uploads", |rig| {
+            remote(rig).is_some_and(|it| it.end() >= 500)
+        });
+    });
+    let uploaded_bytes = remote(&rig).unwrap().manifest.all.bytes;
+    wait_for_local_start(&rig, &[1], 500);
+    let read_ms = rig.time(|rig| drop(rig.consume(0..500)));
+    let ideal_ms = uploaded_bytes * 1_000 / RATE;
+    for ms in [upload_ms, read_ms] {
+        let range = ideal_ms / 2..2 * ideal_ms;
+        assert!(range.contains(&ms), "{ms} simulated ms, not {range:?}");
+    }
+}
+
+#[test]
 fn an_outage_loses_nothing_and_gives_readers_a_retriable_error() {
     let mut rig = offloaded(1, "2");
     set_outage(&rig, true);

@@ -205,12 +205,12 @@ fn digest_of(key: &SipHasher13) -> Digest {
     [low, low >> 32, high, high >> 32].map(|word| word as u32)
 }
 
-/// Linear probing slows down quickly in a fuller table.
 fn slots_for(records: u64) -> usize {
     let needed = usize::try_from(records.saturating_mul(3) / 2).unwrap_or(usize::MAX);
     needed.saturating_add(SLOTS_MIN)
 }
 
+/// Linear probing slows down quickly in a fuller table.
 fn keys_max(slots: usize) -> usize {
     slots * 3 / 4
 }
