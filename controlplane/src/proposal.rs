@@ -557,4 +557,14 @@ mod tests {
         }]));
         assert!(matches!(created, Response::Topics(answers) if answers[0].is_ok()));
     }
+
+    #[test]
+    fn leader_racks_wait_until_every_controller_knows_them() {
+        let cluster = ConfigResource::Broker(None);
+        for operation in [ConfigOperation::Set, ConfigOperation::Append] {
+            let operation = operation(LEADER_RACKS.into(), "a".into());
+            assert!(check_balancer(Level(11), &cluster, &operation).is_err());
+            assert!(check_balancer(Level::SAFE_DEFAULTS, &cluster, &operation).is_ok());
+        }
+    }
 }
