@@ -28,19 +28,25 @@ from test_tiered_s3_faults import TOPIC, ProxiedCluster
 ACCOUNT, CONTAINER = "account", "records"
 KEY = base64.b64encode(b"the key of the emulator's account").decode()
 ENDPOINT = f"http://127.0.0.1:18444/{ACCOUNT}"
+EXPIRY, VERSION = "2100-01-01T00:00:00Z", "2019-12-12"
 
 
-def account_token() -> str:
-    """A shared access signature with all permissions."""
-    fields = {"sp": "rwdlc", "ss": "b", "srt": "sco", "st": "", "se": "2100-01-01T00:00:00Z", "sip": "", "spr": "", "sv": "2019-12-12"}
-    signed = "\n".join([ACCOUNT, *fields.values(), ""])
-    fields["sig"] = base64.b64encode(hmac.digest(base64.b64decode(KEY), signed.encode(), "sha256")).decode()
-    return urlencode({name: value for name, value in fields.items() if value})
+def token(fields: dict[str, str], signed: list[str]) -> str:
+    """A shared access signature."""
+    signature = hmac.digest(base64.b64decode(KEY), "\n".join(signed).encode(), "sha256")
+    return urlencode(fields | {"se": EXPIRY, "sv": VERSION, "sig": base64.b64encode(signature).decode()})
+
+
+ACCOUNT_TOKEN = token({"sp": "rwdlc", "ss": "b", "srt": "sco"}, [ACCOUNT, "rwdlc", "b", "sco", "", EXPIRY, "", "", VERSION, ""])
+# Azurite fails on a batch of deletions with an account's token.
+CONTAINER_TOKEN = token(
+    {"sp": "rcwdl", "sr": "c"}, ["rcwdl", "", EXPIRY, f"/blob/{ACCOUNT}/{CONTAINER}", "", "", "", VERSION, "c", *[""] * 6]
+)
 
 
 def request(method: str, query: str = "") -> str | None:
     """The response to a request for the container, or None after a failure."""
-    sent = urllib.request.Request(f"{ENDPOINT}/{CONTAINER}?restype=container&{account_token()}{query}", method=method)
+    sent = urllib.request.Request(f"{ENDPOINT}/{CONTAINER}?restype=container&{ACCOUNT_TOKEN}{query}", method=method)
     with contextlib.suppress(OSError), urllib.request.build_opener(urllib.request.ProxyHandler({})).open(sent, timeout=30) as response:
         return str(response.read().decode())
     return None
@@ -71,13 +77,13 @@ def azurite(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
         yield
 
 
-@pytest.mark.parametrize("keys", [f"azure_storage_key={KEY}", f"azure_storage_sas_token={account_token()}"], ids=["key", "token"])
+@pytest.mark.parametrize("keys", [f"azure_storage_key={KEY}", f"azure_storage_sas_token={CONTAINER_TOKEN}"], ids=["key", "token"])
 def test_records_are_uploaded_read_and_deleted(tmp_path: Path, keys: str) -> None:
     (tmp_path / "keys").write_text(keys)
     location = f"az://{ACCOUNT}/{CONTAINER}/{tmp_path.name}"
     store = {"tiered_store": location, "tiered_endpoint": ENDPOINT, "tiered_keys_file": tmp_path / "keys"}
     assert check(store).startswith("ok")
-    assert "unavailable" in check(store | {"tiered_store": f"az://{ACCOUNT}/missing"})
+    assert check(store | {"tiered_store": f"az://{ACCOUNT}/missing"}).startswith("!!")
     cluster = AzureCluster(tmp_path / "cluster", store)
     cluster.data.mkdir()
     with contextlib.ExitStack() as stack:
