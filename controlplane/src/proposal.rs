@@ -14,6 +14,7 @@ use self::config_size::ConfigBudget;
 use crate::meta::{check_topic_name, config_items as items, find_configs};
 use crate::rules::Rules;
 use config_tables::backup::BackupConfig;
+use config_tables::balancer::LEADER_RACKS;
 use config_tables::config_key::{ConfigKey, ConfigType};
 use config_tables::group_config::{check_group_config, group_key};
 use config_tables::topic_config::{
@@ -173,13 +174,19 @@ fn check_balancer(
     resource: &ConfigResource,
     operation: &ConfigOperation,
 ) -> Result<(), ControlError> {
-    let (ConfigOperation::Set(name, _), ConfigResource::Broker(broker)) = (operation, resource)
+    let (
+        ConfigOperation::Set(name, _) | ConfigOperation::Append(name, _),
+        ConfigResource::Broker(broker),
+    ) = (operation, resource)
     else {
         return Ok(());
     };
     let text = match (name == BROKER_STATE, broker) {
         _ if !name.starts_with(KEY_PREFIX) => return Ok(()),
         _ if level < Level::BALANCING => format!("{name} needs feature level {}", Level::BALANCING),
+        _ if name == LEADER_RACKS && level < Level::SAFE_DEFAULTS => {
+            format!("{name} needs feature level {}", Level::SAFE_DEFAULTS)
+        }
         (true, None) => format!("{name} cannot be a cluster-wide default: name a broker"),
         (false, Some(_)) => format!("{name} cannot be set for a single broker"),
         (true, Some(_)) | (false, None) => return Ok(()),
@@ -549,5 +556,15 @@ mod tests {
             ..topic("u", 1)
         }]));
         assert!(matches!(created, Response::Topics(answers) if answers[0].is_ok()));
+    }
+
+    #[test]
+    fn leader_racks_wait_until_every_controller_knows_them() {
+        let cluster = ConfigResource::Broker(None);
+        for operation in [ConfigOperation::Set, ConfigOperation::Append] {
+            let operation = operation(LEADER_RACKS.into(), "a".into());
+            assert!(check_balancer(Level(11), &cluster, &operation).is_err());
+            assert!(check_balancer(Level::SAFE_DEFAULTS, &cluster, &operation).is_ok());
+        }
     }
 }

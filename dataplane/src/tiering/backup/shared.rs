@@ -12,7 +12,6 @@ use crate::log::remote::tier::RemoteTier;
 use crate::messages::catalog::{BackupNames, Piece};
 
 pub(super) struct SharedWriter<'a, I: Io> {
-    io: &'a I,
     tier: &'a RemoteTier<I>,
     names: &'a BackupNames,
     id: Cell<ObjectId>,
@@ -23,14 +22,8 @@ pub(super) struct SharedWriter<'a, I: Io> {
 }
 
 impl<'a, I: Io> SharedWriter<'a, I> {
-    pub(super) fn new(
-        io: &'a I,
-        tier: &'a RemoteTier<I>,
-        names: &'a BackupNames,
-        sequence: u64,
-    ) -> Self {
+    pub(super) fn new(tier: &'a RemoteTier<I>, names: &'a BackupNames, sequence: u64) -> Self {
         SharedWriter {
-            io,
             tier,
             names,
             id: Cell::new(tier.new_id(sequence)),
@@ -52,13 +45,12 @@ impl<'a, I: Io> SharedWriter<'a, I> {
             end,
             level,
         };
-        let rate = &self.tier.store.upload_rate;
         let is_full = position + batches.len() >= self.tier.object_bytes() / 2;
         drop(batches);
         if is_full {
             self.flush().await;
         }
-        rate.admit(self.io, piece.bytes as usize).await;
+        self.tier.store.admit_upload(piece.bytes as usize).await;
         piece
     }
 
