@@ -112,7 +112,8 @@ pub const REPLICA_HANDSHAKES_MAX: usize = 128;
 /// Connections beyond the connection limit that may wait to show that they are replication streams.
 pub const OVERFLOW_CONNECTIONS_MAX: usize = 16;
 
-/// Connections of one shard that are in a TLS handshake or a first login. A new one evicts the oldest.
+/// Connections of one shard that are in a TLS handshake or a first login. Further ones wait. The
+/// inter-broker listener has as many of its own.
 pub const LOGINS_MAX: usize = 1024;
 
 /// Listeners with TLS or SASL accept nothing while this many steps of handshakes and logins wait for a thread.

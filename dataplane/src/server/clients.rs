@@ -5,15 +5,15 @@ use crate::connection::stream::Stream;
 use crate::handlers::{HandlerState, produce};
 use crate::io::{Charge, Instant, Io, MemoryBudget};
 use crate::limits::{
-    IDLE_LOOKS_MIN, LOGINS_MAX, PRODUCERS_ACTIVE_MS, REQUEST_BYTES_NOT_COUNTED,
-    SEND_BYTES_PER_TURN_MAX, SHORTAGE_DRAIN_SECONDS_MAX, SHORTAGE_STALL_TICKS_MAX,
+    IDLE_LOOKS_MIN, PRODUCERS_ACTIVE_MS, REQUEST_BYTES_NOT_COUNTED, SEND_BYTES_PER_TURN_MAX,
+    SHORTAGE_DRAIN_SECONDS_MAX, SHORTAGE_STALL_TICKS_MAX,
 };
 use crate::partition::routes::ShardId;
 use crate::request::context::Peer;
 use crate::request::memory::RequestMemory;
+use crate::server::login_queue::LoginQueue;
 use crate::server::pending::{Pending, PendingRequest};
 use crate::shard::Shard;
-use crate::task::bounded::BoundedTasks;
 use crate::task::log_limit::LogLimit;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -45,8 +45,8 @@ pub struct Clients<I: Io> {
     /// Slow senders disconnected so far, and when that is next logged.
     evictions: Cell<(u64, Instant)>,
     pub(super) failed_migrations: LogLimit,
-    /// TLS handshakes and first logins.
-    pub(super) logins: BoundedTasks,
+    client_logins: Rc<LoginQueue>,
+    inter_broker_logins: Rc<LoginQueue>,
     pub(super) failed_logins: LogLimit,
     pub(super) large_requests: LogLimit,
     pub(super) unsupported_requests: LogLimit,
@@ -74,12 +74,22 @@ impl<I: Io> Clients<I> {
             loads,
             evictions: Cell::default(),
             failed_migrations: LogLimit::default(),
-            logins: BoundedTasks::new(LOGINS_MAX),
+            client_logins: LoginQueue::new(),
+            inter_broker_logins: LoginQueue::new(),
             failed_logins: LogLimit::default(),
             handshakes: Cell::new(0),
             next_relief: Cell::default(),
             shard,
         })
+    }
+
+    /// Replication does not wait behind the clients of other listeners.
+    pub(super) fn login_queue(&self, peer: &Peer) -> &Rc<LoginQueue> {
+        if peer.listener.name == self.shard.security.inter_broker.name {
+            &self.inter_broker_logins
+        } else {
+            &self.client_logins
+        }
     }
 
     /// How much of an answer of so many bytes is sent at a time, if not all.

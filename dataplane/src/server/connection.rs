@@ -23,6 +23,7 @@ use crate::request::context::Peer;
 use crate::request::error_count::counting;
 use crate::request::errors::RequestError;
 use crate::server::clients::{Client, Clients, KeptMemory, Move};
+use crate::server::login_queue::LoginPermit;
 use crate::server::pending::{PendingRequest, Started};
 use crate::server::{dispatch, login, migration, revocation, throttle};
 use crate::shard::Shard;
@@ -41,23 +42,38 @@ use wire::{ApiKey, EncodeError};
 /// Serves a connection that was just accepted.
 pub(super) fn begin<I: Io>(clients: &Rc<Clients<I>>, socket: I::Socket, peer: Peer) {
     let Some(tls) = peer.listener.tls.clone() else {
-        return start(clients, Stream::plain(socket), peer, Traffic::default());
+        return start(
+            clients,
+            Stream::plain(socket),
+            peer,
+            Traffic::default(),
+            None,
+        );
     };
     clients.handshakes.set(clients.handshakes.get() + 1);
     clients.show_count();
     let own = clients.clone();
     clients.shard.io.spawn(async move {
-        let stream = login::accept_tls(&own, socket, &peer, &tls).await;
+        let permit = own.login_queue(&peer).enter(&own.shard.io, &socket).await;
+        // Boxed, so that a connection in the queue does not carry it.
+        let stream = boxed(|| login::accept_tls(&own, socket, &peer, &tls, &permit)).await;
         own.handshakes.set(own.handshakes.get() - 1);
         if let Some(stream) = stream {
-            start(&own, stream, peer, Traffic::default());
+            let permit = peer.needs_login().then_some(permit);
+            start(&own, stream, peer, Traffic::default(), permit);
         }
         own.show_count();
     });
 }
 
 /// Starts the two tasks of a connection.
-fn start<I: Io>(clients: &Rc<Clients<I>>, stream: Stream<I>, peer: Peer, traffic: Traffic) {
+fn start<I: Io>(
+    clients: &Rc<Clients<I>>,
+    stream: Stream<I>,
+    peer: Peer,
+    traffic: Traffic,
+    permit: Option<LoginPermit>,
+) {
     if clients.connections.count() >= CONNECTIONS_MAX {
         tracing::warn!(
             limit = CONNECTIONS_MAX,
@@ -76,7 +92,7 @@ fn start<I: Io>(clients: &Rc<Clients<I>>, stream: Stream<I>, peer: Peer, traffic
         moves_to: Cell::new(None),
     });
     let (id, kept) = clients.connections.add(&client, io.now());
-    io.spawn(read(client.clone()));
+    io.spawn(read(client.clone(), permit));
     io.spawn(write(client, kept, id));
     clients.show_count();
 }
@@ -118,15 +134,15 @@ pub(super) fn take_over<I: Io>(
         traffic.hold(io.now().after_ms(MIGRATION_RELIEF_MS));
     }
     let stream = Stream::take_over(io, handoff, &clients.shard.frame_memory);
-    start(clients, stream, peer, traffic);
+    start(clients, stream, peer, traffic, None);
 }
 
-async fn read<I: Io>(client: Rc<Client<I>>) {
+async fn read<I: Io>(client: Rc<Client<I>>, permit: Option<LoginPermit>) {
     let shard = &client.clients.shard;
     let (io, stream) = (shard.io.clone(), client.stream.clone());
     let mut frames = FrameReader::new(io, stream, shard.frame_memory.clone());
     let activity = client.peer.activity();
-    let ended = counting(activity, pin!(read_requests(&client, &mut frames))).await;
+    let ended = counting(activity, pin!(read_requests(&client, &mut frames, permit))).await;
     (client.clients.state.fetch_sessions.borrow_mut()).disconnect(&client.peer);
     match ended {
         Ok(()) => {}
@@ -187,13 +203,14 @@ pub(super) async fn hand_stream_on<I: Io>(
 async fn read_requests<I: Io>(
     client: &Client<I>,
     frames: &mut FrameReader<I>,
+    permit: Option<LoginPermit>,
 ) -> Result<(), RequestError> {
     let Client {
         clients, outbox, ..
     } = client;
     let io = &clients.shard.io;
     if !login::is_open(client) {
-        boxed(|| login::run(client, frames)).await?;
+        boxed(|| login::run(client, frames, permit)).await?;
     }
     // The metadata may have changed during the login, or while the connection moved between shards.
     if let Some(reason) = revocation::reason(&clients.shard, &client.peer) {

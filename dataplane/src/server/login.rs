@@ -1,6 +1,6 @@
 //! A connection until its client is known: the TLS handshake, the wait for current metadata, and the first SASL login.
 //!
-//! Each has a deadline, and a shard runs a bounded number at once. Afterwards [`admits`] enforces the session's expiry.
+//! Each has a deadline, which starts when the connection has left the login queue. Afterwards [`admits`] enforces the session's expiry.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -22,6 +22,7 @@ use crate::security::sasl::SaslState;
 use crate::security::tls::ServerTls;
 use crate::server::clients::{Client, Clients};
 use crate::server::dispatch;
+use crate::server::login_queue::LoginPermit;
 use crate::server::pending::{Pending, PendingRequest, Started};
 use crate::task::{pace, select};
 
@@ -31,12 +32,14 @@ pub(super) async fn accept_tls<I: Io>(
     socket: I::Socket,
     peer: &Peer,
     tls: &Arc<ServerTls>,
+    permit: &LoginPermit,
 ) -> Option<Stream<I>> {
     let shard = &clients.shard;
     let metrics = &shard.metrics.families.tls;
     let accepting = Stream::accept(&shard.io, socket, tls, &shard.frame_memory, metrics);
-    match bounded(clients, peer, accepting).await.ok()? {
+    match bounded(clients, peer, permit, accepting).await.ok()? {
         Ok((stream, principal)) => {
+            permit.advance();
             // With SASL, a certificate only admits the connection.
             if let (Some(principal), None) = (principal, &peer.listener.sasl) {
                 peer.set_principal(principal);
@@ -72,10 +75,11 @@ fn has_metadata<I: Io>(client: &Client<I>) -> bool {
         && (listener.name == DEFAULT_LISTENER || is_advertised())
 }
 
-/// Returns once the client's requests may be served.
+/// Returns once the client's requests may be served. `permit` is that of its TLS handshake.
 pub(super) async fn run<I: Io>(
     client: &Client<I>,
     frames: &mut FrameReader<I>,
+    permit: Option<LoginPermit>,
 ) -> Result<(), RequestError> {
     let (clients, peer, shard) = (&client.clients, &client.peer, &client.clients.shard);
     let deadline = shard.io.now().after_ms(LOGIN_MS_MAX);
@@ -91,8 +95,15 @@ pub(super) async fn run<I: Io>(
     if !peer.needs_login() {
         return Ok(());
     }
+    let permit = match permit {
+        Some(permit) => permit,
+        None => {
+            let queue = clients.login_queue(peer);
+            queue.enter(&shard.io, client.stream.socket()).await
+        }
+    };
     frames.limit_frames(Some(LOGIN_FRAME_BYTES_MAX));
-    let outcome = bounded(clients, peer, read_login(client, frames)).await;
+    let outcome = bounded(clients, peer, &permit, read_login(client, frames, &permit)).await;
     frames.limit_frames(None);
     // The writer may be waiting for a peer that reads nothing.
     outcome.inspect_err(|_| shard.io.shutdown(client.stream.socket()))?
@@ -101,12 +112,15 @@ pub(super) async fn run<I: Io>(
 async fn read_login<I: Io>(
     client: &Client<I>,
     frames: &mut FrameReader<I>,
+    permit: &LoginPermit,
 ) -> Result<(), RequestError> {
+    let io = &client.clients.shard.io;
     let failure = loop {
         if !client.peer.needs_login() {
             return Ok(());
         }
-        if let Err(error) = read_request(client, frames).await {
+        permit.wait_for_peer(io.now());
+        if let Err(error) = read_request(client, frames, permit).await {
             break error;
         }
         // A peer without a login gets one request in each turn of the shard.
@@ -115,6 +129,7 @@ async fn read_login<I: Io>(
     };
     // The deadline also covers the last response.
     frames.release_buffers();
+    permit.wait_for_peer(io.now());
     client.outbox.drained().await;
     Err(failure)
 }
@@ -122,6 +137,7 @@ async fn read_login<I: Io>(
 async fn read_request<I: Io>(
     client: &Client<I>,
     frames: &mut FrameReader<I>,
+    permit: &LoginPermit,
 ) -> Result<(), RequestError> {
     client.outbox.drained().await;
     let ended = RequestError::Unauthenticated("the client left before it had logged in");
@@ -137,6 +153,7 @@ async fn read_request<I: Io>(
         }
         frame => frame?.ok_or(ended)?,
     };
+    permit.advance();
     let started = Started {
         received: frames.received(),
         at: client.clients.shard.io.now(),
@@ -199,14 +216,22 @@ pub(super) async fn begin_raw<I: Io>(
 async fn bounded<I: Io, T>(
     clients: &Clients<I>,
     peer: &Peer,
+    permit: &LoginPermit,
     step: impl Future<Output = T>,
 ) -> Result<T, RequestError> {
     let io = &clients.shard.io;
     let limited = select::until(io, io.now().after_ms(LOGIN_MS_MAX), step);
-    let (cause, why) = match clients.logins.run(limited).await {
+    let evicted = async {
+        permit.evicted().await;
+        None
+    };
+    let (cause, why) = match select::either(async { Some(limited.await) }, evicted).await {
         Some(Some(output)) => return Ok(output),
         Some(None) => ("timeout", "the handshake or login took too long"),
-        None => ("evicted", "too many connections are waiting to log in"),
+        None => (
+            "evicted",
+            "the login stalled while other connections waited",
+        ),
     };
     Err(refuse(clients, peer, cause, why))
 }

@@ -9,6 +9,7 @@ mod closing;
 mod connection;
 mod dispatch;
 mod login;
+mod login_queue;
 mod migration;
 mod overflow;
 mod pending;
