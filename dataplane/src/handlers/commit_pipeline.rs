@@ -1,15 +1,19 @@
 //! Counts the offset commits that are being stored while their connections read further requests.
+//!
+//! A request that names many groups or partitions takes the same permits to work on several at once.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
 
 use foldhash::fast::RandomState;
+use futures::{StreamExt, stream};
 
 use super::connection_key::ConnectionKey;
 use crate::limits::{APPEND_CALLS_MAX, CALLS_MAX};
 use crate::request::context::Peer;
 use crate::task::event::Event;
+use crate::task::pace::Pace;
 
 /// Each commit holds a call. Together they take half of those that producers leave.
 const COMMITS_MAX: usize = (CALLS_MAX - APPEND_CALLS_MAX) / 2;
@@ -42,6 +46,26 @@ impl CommitPipeline {
             pipeline: self.clone(),
             connection,
         })
+    }
+
+    /// Runs the items of one request concurrently, so that they share flushes and round trips, and
+    /// returns their results in order. One item runs without a permit, so this never waits for one.
+    pub(super) async fn run_all<F: Future>(
+        self: &Rc<Self>,
+        peer: &Peer,
+        at_once_max: usize,
+        items: impl ExactSizeIterator<Item = F>,
+    ) -> Vec<F::Output> {
+        let wanted = items.len().min(at_once_max).saturating_sub(1);
+        let permits = Vec::from_iter(std::iter::from_fn(|| self.try_enter(peer)).take(wanted));
+        let mut results = Vec::with_capacity(items.len());
+        let mut running = stream::iter(items).buffered(1 + permits.len());
+        let mut pace = Pace::default();
+        while let Some(result) = running.next().await {
+            results.push(result);
+            pace.step().await;
+        }
+        results
     }
 
     #[inline]

@@ -1,17 +1,18 @@
 //! DeleteGroups: removes groups and all that they have committed.
 
 use super::audit;
+use super::commit_pipeline::CommitPipeline;
 use super::groups;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::messages::group::Change;
-use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::services::Services;
 use control_api::audit::Change as AuditedChange;
 use std::collections::HashSet;
+use std::rc::Rc;
 use wire::messages::delete_groups::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
 };
@@ -22,6 +23,7 @@ pub(crate) const VERSIONS: Versions = 0..=3;
 
 pub(crate) async fn handle<I: Io>(
     services: &Services<I>,
+    pipeline: &Rc<CommitPipeline>,
     context: &RequestContext<'_>,
     request: &DeleteGroupsRequest<'_>,
     answer: &mut Gather,
@@ -31,7 +33,7 @@ pub(crate) async fn handle<I: Io>(
     let names = request.groups_names.iter();
     let names = names.filter(|name| seen.insert(*name));
     let (mut names, denied) = groups::split_by_permission(&context.access, names).await;
-    let mut results = delete(services, &context.access, &names).await;
+    let mut results = delete(services, pipeline, context, &names).await;
     names.extend(denied);
     results.resize(names.len(), ErrorCode::GroupAuthorizationFailed);
     let results: Vec<DeletableGroupResult<'_>> = names
@@ -56,19 +58,19 @@ pub(crate) async fn handle<I: Io>(
 /// One result per name. A group that has members stays.
 async fn delete<I: Io>(
     services: &Services<I>,
-    access: &Access<'_>,
+    pipeline: &Rc<CommitPipeline>,
+    context: &RequestContext<'_>,
     names: &[&str],
 ) -> Vec<ErrorCode> {
     if names.len() > ADMIN_ITEMS_MAX {
         return vec![ErrorCode::PolicyViolation; names.len()];
     }
-    let mut results = Vec::with_capacity(names.len());
-    for name in names {
+    let deletions = names.iter().map(async |name| {
         let deleted = groups::change(services, name, Change::Delete).await;
-        audit::log(access, &deleted, || {
+        audit::log(&context.access, &deleted, || {
             AuditedChange::new("delete_group", name, "")
         });
-        results.push(deleted.err().unwrap_or(ErrorCode::None));
-    }
-    results
+        deleted.err().unwrap_or(ErrorCode::None)
+    });
+    pipeline.run_all(context.peer, names.len(), deletions).await
 }

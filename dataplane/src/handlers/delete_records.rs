@@ -1,6 +1,7 @@
 //! DeleteRecords: moves the start of partitions forward, so that consumers find nothing of what lies before (KIP-107).
 
 use super::audit;
+use super::commit_pipeline::CommitPipeline;
 use super::staleness::Staleness;
 use crate::io::{Gather, Instant, Io};
 use crate::partition::routes::{PartitionKey, Place, TopicRoute};
@@ -15,6 +16,7 @@ use control_api::audit::Change;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use wire::messages::delete_records::{
     DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse,
     DeleteRecordsTopicResult,
@@ -30,18 +32,22 @@ const NO_LOW_WATERMARK: i64 = -1;
 /// A deadline that has always passed.
 const NO_WAIT: Instant = Instant(0);
 
+/// Partitions that store their new start at a time. File systems commit flushes that wait together
+/// as one, but each of these also needs a file descriptor.
+const DELETIONS_AT_ONCE_MAX: usize = 64;
+
 pub(crate) async fn handle<I: Io>(
     shard: &Shard<I>,
+    pipeline: &Rc<CommitPipeline>,
     context: &RequestContext<'_>,
     request: &DeleteRecordsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let mut pace = Pace::default();
-    let mut begun = Vec::with_capacity(request.topics.len());
-    // All partitions delete before any waits, so that their followers work at the same time and a slow one delays no other.
+    let stale = Staleness::of(&shard.services);
+    let mut named = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
-        pace.step().await;
-        let stale = Staleness::of(&shard.services);
+        pace.steps(1 + topic.partitions.len()).await;
         let route = shard.partitions.topic_named(topic.name);
         let is_allowed = context.access.allows(topic.name);
         // Of one that is named twice the last offset counts, as in Kafka.
@@ -49,25 +55,33 @@ pub(crate) async fn handle<I: Io>(
         let wanted: BTreeMap<i32, i64> = wanted
             .map(|partition| (partition.partition_index, partition.offset))
             .collect();
-        let mut partitions = Vec::with_capacity(wanted.len());
-        for (partition, before) in wanted {
-            pace.step().await;
-            let result = match is_allowed {
-                true => delete(shard, route.as_deref(), partition, before, NO_WAIT).await,
-                false => Err(ErrorCode::TopicAuthorizationFailed),
-            };
-            let result = result.map_err(|error| stale.of_partition(error));
-            partitions.push((partition, before, result));
-        }
-        if !partitions.is_empty() {
-            begun.push((topic.name, route, partitions));
+        if !wanted.is_empty() {
+            named.push((topic.name, route, is_allowed, wanted));
         }
     }
-    let mut deleted = Vec::with_capacity(begun.len());
-    for (name, route, results) in begun {
+    // All partitions delete before any waits, so that their followers work at the same time and a slow one delays no other.
+    let mut items = Vec::new();
+    for (_, route, is_allowed, wanted) in &named {
+        pace.steps(wanted.len()).await;
+        items.extend(wanted.iter().map(|it| (route.as_deref(), *is_allowed, it)));
+    }
+    let deletions =
+        items
+            .into_iter()
+            .map(|(route, is_allowed, (&partition, &before))| async move {
+                if !is_allowed {
+                    return Err(ErrorCode::TopicAuthorizationFailed);
+                }
+                let result = delete(shard, route, partition, before, NO_WAIT).await;
+                result.map_err(|error| stale.of_partition(error))
+            });
+    let begun = pipeline.run_all(context.peer, DELETIONS_AT_ONCE_MAX, deletions);
+    let mut begun = begun.await.into_iter();
+    let mut deleted = Vec::with_capacity(named.len());
+    for (name, route, _, wanted) in named {
         let (route, deadline) = (route.as_deref(), context.deadline);
-        let mut partitions = Vec::with_capacity(results.len());
-        for (partition_index, before, mut result) in results {
+        let mut partitions = Vec::with_capacity(wanted.len());
+        for ((partition_index, before), mut result) in wanted.into_iter().zip(&mut begun) {
             pace.step().await;
             let first_result = result;
             if result == Err(ErrorCode::RequestTimedOut) {

@@ -3,6 +3,7 @@
 mod response;
 
 use self::response::{encode_group, encode_groups};
+use super::commit_pipeline::CommitPipeline;
 use super::groups::{ask_coordinator, authorize, error_code, sender};
 use super::staleness::Staleness;
 use crate::coordination::ownership::check_coordinator;
@@ -22,6 +23,7 @@ use control_api::message::{CommittedOffset, OffsetSelection};
 use control_api::security::acl::{Operation, ResourceType};
 use control_api::transactions::{PartitionId, StableOffsets};
 use std::collections::{BTreeMap, HashMap};
+use std::rc::Rc;
 use wire::messages::offset_fetch::OffsetFetchRequest;
 use wire::{Array, ErrorCode, Uuid};
 
@@ -34,6 +36,9 @@ const GROUP_ERROR_VERSION: i16 = 2;
 
 /// How long a request that names an unknown topic waits for the metadata to catch up.
 const METADATA_WAIT_MS: u64 = 2_000;
+
+/// Groups of one request that are read from the controllers at a time.
+const GROUPS_AT_ONCE_MAX: usize = 32;
 
 /// A topic as the request names it: by its id from version 10 on, and by its name before.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -79,6 +84,7 @@ pub(crate) const VERSIONS: Versions = 1..=10;
 
 pub(crate) async fn handle<I: Io>(
     services: &Services<I>,
+    pipeline: &Rc<CommitPipeline>,
     context: &RequestContext<'_>,
     request: &OffsetFetchRequest<'_>,
     answer: &mut Gather,
@@ -94,14 +100,21 @@ pub(crate) async fn handle<I: Io>(
     let all = wanted(request, context.version(), &mut pace).await;
     let is_current = confirm_unknown_topics(services, &context.access, &all, &mut pace).await;
     let image = services.image();
-    for wanted in all {
+    let fetches = all.iter().map(async |wanted| {
+        let allowed = authorize(&context.access, wanted.group).and(is_current);
+        if too_many {
+            return Err(ErrorCode::InvalidRequest);
+        }
+        allowed?;
+        let pace = &mut Pace::default();
+        fetch(services, &image, wanted, request.require_stable, pace).await
+    });
+    let fetched = pipeline
+        .run_all(context.peer, GROUPS_AT_ONCE_MAX, fetches)
+        .await;
+    for (wanted, committed) in all.into_iter().zip(fetched) {
         let group = wanted.group;
         pace.step().await;
-        let committed = match authorize(&context.access, group).and(is_current) {
-            _ if too_many => Err(ErrorCode::InvalidRequest),
-            Ok(()) => fetch(services, &image, &wanted, request.require_stable, &mut pace).await,
-            Err(error) => Err(error),
-        };
         // librdkafka does not retry this request after COORDINATOR_NOT_AVAILABLE.
         let committed = committed.map_err(|error| match error {
             ErrorCode::CoordinatorNotAvailable => ErrorCode::CoordinatorLoadInProgress,

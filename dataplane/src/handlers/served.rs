@@ -109,7 +109,7 @@ apis! {
         unnamed: |request| if request.topics.is_none() { call.topics() } else { 0 },
     };
     OffsetCommit needs [Read on Group]: offset_commit::OffsetCommitRequest { with: &call.state.commits, };
-    OffsetFetch needs [Describe on Group]: offset_fetch::OffsetFetchRequest;
+    OffsetFetch needs [Describe on Group]: offset_fetch::OffsetFetchRequest { with: &call.state.commits, };
     FindCoordinator needs [Describe on Group]: find_coordinator::FindCoordinatorRequest;
     JoinGroup needs [Read on Group]: join_group::JoinGroupRequest;
     Heartbeat needs [Read on Group]: heartbeat::HeartbeatRequest;
@@ -121,7 +121,7 @@ apis! {
     ApiVersions needs [nothing]: api_versions::ApiVersionsRequest { with: &told(), };
     CreateTopics needs [Create on Topic]: create_topics::CreateTopicsRequest on shard { timeout: timeout_ms, };
     DeleteTopics needs [Delete on Topic]: delete_topics::DeleteTopicsRequest { timeout: timeout_ms, };
-    DeleteRecords needs [Delete on Topic]: delete_records::DeleteRecordsRequest on shard { timeout: timeout_ms, };
+    DeleteRecords needs [Delete on Topic]: delete_records::DeleteRecordsRequest on shard { with: &call.state.commits, timeout: timeout_ms, };
     InitProducerId needs [IdempotentWrite on Cluster]: init_producer_id::InitProducerIdRequest { with: &call.state.producer_ids, };
     OffsetForLeaderEpoch needs [Describe on Topic]: offset_for_leader_epoch::OffsetForLeaderEpochRequest on shard;
     AddPartitionsToTxn needs [Write on TransactionalId]: add_partitions_to_txn::AddPartitionsToTxnRequest;
@@ -137,7 +137,7 @@ apis! {
     DescribeLogDirs needs [Describe on Cluster]: describe_log_dirs::DescribeLogDirsRequest on shard;
     SaslAuthenticate needs [nothing]: sasl_authenticate::SaslAuthenticateRequest on shard;
     CreatePartitions needs [Alter on Topic]: create_partitions::CreatePartitionsRequest { timeout: timeout_ms, };
-    DeleteGroups needs [Delete on Group]: delete_groups::DeleteGroupsRequest;
+    DeleteGroups needs [Delete on Group]: delete_groups::DeleteGroupsRequest { with: &call.state.commits, };
     ElectLeaders needs [Alter on Cluster]: elect_leaders::ElectLeadersRequest { timeout: timeout_ms, };
     IncrementalAlterConfigs needs [AlterConfigs on Topic]: incremental_alter_configs::IncrementalAlterConfigsRequest on shard;
     AlterPartitionReassignments needs [Alter on Cluster]: alter_partition_reassignments::AlterPartitionReassignmentsRequest { timeout: timeout_ms, };
