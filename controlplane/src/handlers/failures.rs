@@ -75,6 +75,9 @@ fn subject_of(ReportFailure { broker, kind, text }: &ReportFailure) -> (String, 
         }
         FailureKind::Mirror => format!("mirror: a fetch of broker {broker} failed"),
         FailureKind::DeadLetters => format!("dead letters: broker {broker} could not write some"),
+        FailureKind::RefusedConnection => format!("limit: broker {broker} refused a connection"),
+        FailureKind::RefusedRequest => format!("limit: broker {broker} refused a request"),
+        FailureKind::SlowClient => format!("limit: broker {broker} disconnected a slow client"),
     };
     (subject, text)
 }

@@ -164,9 +164,10 @@ fn tiered_store(
 fn memory(config: &BrokerConfig) -> Finding {
     let (sizing, memory) = (config.sizing, config.sizing.memory);
     let partitions = sizing.budgets.partitions * sizing.shards;
+    let connections = sizing.budgets.connections * sizing.shards;
     let (tail, frame) = (sizing.tail_bytes >> 20, sizing.budgets.frame >> 20);
     let state = format!(
-        "{} MiB ({}): a tail of {tail} MiB, requests up to {frame} MiB, about {partitions} partitions",
+        "{} MiB ({}): a tail of {tail} MiB, requests up to {frame} MiB, about {partitions} partitions, up to {connections} connections",
         memory.mib, memory.source
     );
     Finding::new("memory", state, None)

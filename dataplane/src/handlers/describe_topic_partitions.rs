@@ -28,7 +28,7 @@ use wire::{Array, ErrorCode, Uuid};
 pub(crate) const VERSIONS: Versions = 0..=0;
 
 /// Partitions that an answer has at most, as by Kafka's `max.request.partition.size.limit`.
-const PARTITIONS_MAX: usize = 2_000;
+pub(super) const PARTITIONS_MAX: usize = 2_000;
 
 /// What Metadata says of a partition from this version on is what is said here.
 const METADATA_VERSION: i16 = 1;

@@ -1,5 +1,8 @@
 //! Metadata: the brokers, and which of them lead the partitions of the topics asked for.
 
+pub(crate) mod shared;
+
+use self::shared::{Key, SharedResponses, TopicKey};
 use super::auto_create::{self, UnderWay};
 use super::describe_cluster::{advertised_controller, wait_for_a_broker};
 use super::leader_hints::{Node, live_nodes};
@@ -7,11 +10,13 @@ use super::mutation_quota;
 use super::staleness::Staleness;
 use super::{authorized_operations, new_topics};
 use crate::io::{Gather, Io};
+use crate::limits::STEPS_PER_TURN_MAX;
 use crate::partition::routes::PartitionKey;
 use crate::partition::successors::Successors;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
-use crate::request::respond::respond_in_turns;
+use crate::request::memory::RequestMemory;
+use crate::request::respond::{AnswerTo, respond_in_turns};
 use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::ids::{BrokerId, TopicId};
@@ -21,6 +26,7 @@ use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use std::collections::{HashMap, HashSet};
 use std::hash::Hash;
 use std::rc::Rc;
+use std::sync::Arc;
 use wire::messages::metadata::{
     MetadataRequest, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
     MetadataResponseTopic,
@@ -35,6 +41,25 @@ const READY_WAIT_MS: u64 = 300;
 
 /// The first version that tells a leader without the client's listener from no leader.
 const LISTENER_NOT_FOUND_VERSION: i16 = 6;
+
+/// A response with fewer partitions is built without yielding, so a shard holds only one at a time.
+const SHARED_PARTITIONS_MIN: usize = STEPS_PER_TURN_MAX;
+
+pub(crate) struct State<'a> {
+    pub(crate) new_topics: &'a UnderWay,
+    pub(crate) responses: &'a SharedResponses,
+    pub(crate) listing_memory: &'a RequestMemory,
+}
+
+/// What a response says, before its partitions are described.
+struct Outline<'a> {
+    image: &'a Arc<MetadataImage>,
+    view: View<'a>,
+    topics: Vec<TopicAnswer<'a>>,
+    cluster_operations: i32,
+    /// Who asks for nothing sound is told nothing else either, as in Kafka.
+    is_sound: bool,
+}
 
 /// What shapes the description of a partition.
 #[derive(Clone, Copy)]
@@ -60,7 +85,8 @@ struct TopicAnswer<'a> {
     error: ErrorCode,
     name: Option<&'a str>,
     id: TopicId,
-    partitions: Vec<PartitionAnswer>,
+    partitions: &'a [PartitionRecord],
+    operations: i32,
 }
 
 pub(super) struct PartitionAnswer {
@@ -85,7 +111,7 @@ impl TopicAnswer<'_> {
 
     fn is_led_by(&self, broker: BrokerId) -> bool {
         let mut partitions = self.partitions.iter();
-        partitions.any(|partition| partition.leader == broker.0)
+        partitions.any(|partition| partition.leader == Some(broker))
     }
 }
 
@@ -94,7 +120,7 @@ pub(crate) const VERSIONS: Versions = 0..=13;
 
 pub(crate) async fn handle<I: Io>(
     services: &Rc<Services<I>>,
-    under_way: &UnderWay,
+    state: State<'_>,
     context: &RequestContext<'_>,
     request: &MetadataRequest<'_>,
     answer: &mut Gather,
@@ -105,7 +131,7 @@ pub(crate) async fn handle<I: Io>(
     let wanted = wanted(request, context.version(), &mut pace).await;
     let errors = match &wanted {
         Wanted::Named(names) if request.allow_auto_topic_creation => {
-            create_missing(services, context, under_way, names, &mut pace).await
+            create_missing(services, context, state.new_topics, names, &mut pace).await
         }
         Wanted::All | Wanted::Named(_) | Wanted::Identified(_) | Wanted::Invalid(_) => {
             HashMap::new()
@@ -122,68 +148,139 @@ pub(crate) async fn handle<I: Io>(
         Wanted::All => access.may_silently(Operation::Describe, ResourceType::Topic, name),
         Wanted::Named(_) | Wanted::Identified(_) | Wanted::Invalid(_) => access.allows(name),
     };
-    let topics = topic_answers(&image, &wanted, &errors, view, may_describe, &mut pace).await;
+    let mut topics = topic_answers(&image, &wanted, &errors, may_describe, &mut pace).await;
+    let mut partitions = 0;
+    for topic in &mut topics {
+        pace.step().await;
+        let asked = request.include_topic_authorized_operations && topic.is_described();
+        topic.operations =
+            authorized_operations::of_topic(access, topic.name.unwrap_or_default(), asked);
+        topic.error = stale.of_topic(topic.error);
+        partitions += topic.partitions.len();
+    }
     let led = |topic: &&TopicAnswer<'_>| topic.is_led_by(services.broker);
     let led_here = topics.iter().filter(led).map(|topic| topic.id);
     services
         .readiness
         .on_every_shard(led_here, READY_WAIT_MS)
         .await;
-    let mut partitions: Vec<Vec<MetadataResponsePartition<'_>>> = Vec::with_capacity(topics.len());
-    for topic in &topics {
-        pace.steps(1 + topic.partitions.len()).await;
-        partitions.push(topic.partitions.iter().map(partition_response).collect());
-    }
-    let mut answers: Vec<MetadataResponseTopic<'_>> = Vec::with_capacity(topics.len());
-    for (topic, partitions) in topics.iter().zip(&partitions) {
-        pace.step().await;
-        let asked = request.include_topic_authorized_operations && topic.is_described();
-        let operations =
-            authorized_operations::of_topic(access, topic.name.unwrap_or_default(), asked);
-        answers.push(MetadataResponseTopic {
-            error_code: stale.of_topic(topic.error) as i16,
-            name: topic.name,
-            topic_id: Uuid(topic.id.0),
-            is_internal: topic
-                .name
-                .is_some_and(|name| is_offsets_topic(name, topic.id)),
-            partitions: Array::from(partitions),
-            topic_authorized_operations: operations,
-        });
-    }
-    // Who asks for nothing sound is told nothing else either, as in Kafka.
     let is_sound = !matches!(wanted, Wanted::Invalid(_));
-    let brokers = live_nodes(&image, listener).filter(|_| is_sound);
-    let brokers: Vec<MetadataResponseBroker<'_>> = brokers.map(broker_response).collect();
     let asked = request.include_cluster_authorized_operations && is_sound;
-    let response = MetadataResponse {
-        brokers: Array::from(&brokers),
-        cluster_id: is_sound.then_some(&image.cluster_id),
-        controller_id: match is_sound {
-            true => advertised_controller(&image, listener),
-            false => -1,
-        },
-        topics: Array::from(&answers),
-        cluster_authorized_operations: authorized_operations::of_cluster(access, asked),
-        ..Default::default()
+    let outline = Outline {
+        image: &image,
+        view,
+        topics,
+        cluster_operations: authorized_operations::of_cluster(access, asked),
+        is_sound,
     };
-    respond_in_turns(answer, context.to, async |writer, version| {
-        response.encode_in_turns(writer, version).await
-    })
-    .await?;
-    drop(answers);
-    pace.let_go(partitions, 1).await;
-    pace.let_go(topics, 1).await;
+    if partitions < SHARED_PARTITIONS_MIN {
+        return outline.encode(context.to, answer).await.map(drop);
+    }
+    let key = outline.key(&mut pace).await;
+    let encode = async |encoded: &mut Gather| outline.encode(context.to, encoded).await;
+    let memory = state.listing_memory;
+    let responding = (state.responses).respond(&services.io, memory, key, context.to, encode);
+    *answer = responding.await?;
     Ok(())
 }
 
-async fn wanted<'a>(request: &MetadataRequest<'a>, version: i16, pace: &mut Pace) -> Wanted<'a> {
-    let Some(topics) = &request.topics else {
-        return Wanted::All;
-    };
-    if version == 0 && topics.is_empty() {
-        return Wanted::All;
+impl Outline<'_> {
+    /// `None` while the response also depends on successors, which change without the image.
+    async fn key(&self, pace: &mut Pace) -> Option<Key> {
+        if self.view.successors.is_some() {
+            return None;
+        }
+        let mut topics = Vec::with_capacity(self.topics.len());
+        for topic in &self.topics {
+            pace.step().await;
+            let has_failed = topic.error != ErrorCode::None;
+            topics.push(TopicKey {
+                error: topic.error,
+                id: topic.id,
+                name: topic.name.filter(|_| has_failed).map(Box::from),
+                operations: topic.operations,
+            });
+        }
+        Some(Key {
+            image: Arc::downgrade(self.image),
+            listener: self.view.listener.to_owned(),
+            version: self.view.version,
+            cluster_operations: self.cluster_operations,
+            topics,
+        })
     }
+
+    /// Returns the last error code in the response, or 0.
+    async fn encode(&self, to: AnswerTo, answer: &mut Gather) -> Result<i16, RequestError> {
+        let image: &MetadataImage = self.image;
+        let mut pace = Pace::default();
+        let mut described: Vec<Vec<PartitionAnswer>> = Vec::with_capacity(self.topics.len());
+        for topic in &self.topics {
+            pace.steps(topic.partitions.len().max(1)).await;
+            let describe =
+                |(number, record)| partition_answer(image, topic.id, number, record, self.view);
+            described.push((0..).zip(topic.partitions).map(describe).collect());
+        }
+        let mut pace = Pace::default();
+        let mut partitions: Vec<Vec<MetadataResponsePartition<'_>>> =
+            Vec::with_capacity(described.len());
+        let mut topics = Vec::with_capacity(described.len());
+        for of_topic in &described {
+            pace.steps(of_topic.len().max(1)).await;
+            partitions.push(of_topic.iter().map(partition_response).collect());
+        }
+        let mut pace = Pace::default();
+        for (topic, partitions) in self.topics.iter().zip(&partitions) {
+            pace.step().await;
+            topics.push(MetadataResponseTopic {
+                error_code: topic.error as i16,
+                name: topic.name,
+                topic_id: Uuid(topic.id.0),
+                is_internal: topic
+                    .name
+                    .is_some_and(|name| is_offsets_topic(name, topic.id)),
+                partitions: Array::from(partitions),
+                topic_authorized_operations: topic.operations,
+            });
+        }
+        let listener = self.view.listener;
+        let brokers = live_nodes(image, listener).filter(|_| self.is_sound);
+        let brokers: Vec<MetadataResponseBroker<'_>> = brokers.map(broker_response).collect();
+        let response = MetadataResponse {
+            brokers: Array::from(&brokers),
+            cluster_id: self.is_sound.then_some(&image.cluster_id),
+            controller_id: match self.is_sound {
+                true => advertised_controller(image, listener),
+                false => -1,
+            },
+            topics: Array::from(&topics),
+            cluster_authorized_operations: self.cluster_operations,
+            ..Default::default()
+        };
+        let mut last_error = 0;
+        respond_in_turns(answer, to, async |writer, version| {
+            let encoded = response.encode_in_turns(writer, version).await;
+            last_error = writer.last_error();
+            encoded
+        })
+        .await?;
+        drop(topics);
+        Pace::default().let_go(partitions, 1).await;
+        Pace::default().let_go(described, 1).await;
+        Ok(last_error)
+    }
+}
+
+pub(super) fn asks_for_all(request: &MetadataRequest<'_>, version: i16) -> bool {
+    let topics = request.topics.as_ref();
+    topics.is_none_or(|topics| version == 0 && topics.is_empty())
+}
+
+async fn wanted<'a>(request: &MetadataRequest<'a>, version: i16, pace: &mut Pace) -> Wanted<'a> {
+    let topics = match &request.topics {
+        Some(topics) if !asks_for_all(request, version) => topics,
+        Some(_) | None => return Wanted::All,
+    };
     let (mut by_id, mut nameless) = (false, false);
     for topic in topics {
         pace.step().await;
@@ -264,11 +361,9 @@ async fn topic_answers<'a>(
     image: &'a MetadataImage,
     wanted: &Wanted<'a>,
     errors: &HashMap<&str, ErrorCode>,
-    view: View<'_>,
     may_describe: impl Fn(&str) -> bool,
     pace: &mut Pace,
 ) -> Vec<TopicAnswer<'a>> {
-    let known = |topic: &'a TopicRecord| topic_answer(image, topic, view);
     let denied = ErrorCode::TopicAuthorizationFailed;
     match wanted {
         Wanted::All => {
@@ -301,15 +396,14 @@ async fn topic_answers<'a>(
     }
 }
 
-/// All answers; other tasks have their turn between them, each partition being a step.
+/// All answers; other tasks have their turn between them.
 async fn paced<'a>(
     answers: impl Iterator<Item = Option<TopicAnswer<'a>>>,
     pace: &mut Pace,
 ) -> Vec<TopicAnswer<'a>> {
     let mut made = Vec::with_capacity(answers.size_hint().0);
     for answer in answers {
-        let partitions = answer.as_ref().map_or(0, |answer| answer.partitions.len());
-        pace.steps(1 + partitions).await;
+        pace.step().await;
         made.extend(answer);
     }
     made
@@ -328,23 +422,18 @@ fn failed(error: ErrorCode, name: Option<&str>, id: TopicId) -> TopicAnswer<'_> 
         error,
         name,
         id,
-        partitions: Vec::new(),
+        partitions: &[],
+        operations: authorized_operations::NOT_ASKED,
     }
 }
 
-fn topic_answer<'a>(
-    image: &MetadataImage,
-    topic: &'a TopicRecord,
-    view: View<'_>,
-) -> TopicAnswer<'a> {
-    let partitions = (0..).zip(&topic.partitions);
-    let partitions =
-        partitions.map(|(number, record)| partition_answer(image, topic.id, number, record, view));
+fn known(topic: &TopicRecord) -> TopicAnswer<'_> {
     TopicAnswer {
         error: ErrorCode::None,
         name: Some(&topic.name),
         id: topic.id,
-        partitions: partitions.collect(),
+        partitions: &topic.partitions,
+        operations: authorized_operations::NOT_ASKED,
     }
 }
 
@@ -423,221 +512,4 @@ fn broker_response(node: Node<'_>) -> MetadataResponseBroker<'_> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use control_api::ids::{BrokerEpoch, Incarnation, LeaderEpoch, PartitionEpoch};
-    use control_api::image::BrokerRecord;
-    use std::pin::pin;
-    use std::task::{Context, Poll, Waker};
-    use wire::messages::metadata::MetadataRequestTopic;
-
-    const TOPIC: TopicId = TopicId([7; 16]);
-
-    fn view(version: i16) -> View<'static> {
-        let listener = "PLAINTEXT";
-        View {
-            listener,
-            version,
-            successors: None,
-        }
-    }
-
-    fn broker(id: i32, fenced: bool) -> BrokerRecord {
-        BrokerRecord {
-            id: BrokerId(id),
-            epoch: BrokerEpoch(1),
-            incarnation: Incarnation([0; 16]),
-            host: "localhost".to_owned(),
-            port: 9092,
-            rack: None,
-            version: String::new(),
-            fenced,
-            shutting_down: false,
-            levels: control_api::level::Levels::supported(),
-        }
-    }
-
-    /// What a short loop comes to: it gives way to nobody.
-    fn now<T>(future: impl Future<Output = T>) -> T {
-        let mut context = Context::from_waker(Waker::noop());
-        match pin!(future).poll(&mut context) {
-            Poll::Ready(output) => output,
-            Poll::Pending => panic!("nothing is waited for here"),
-        }
-    }
-
-    /// Broker 1 lives, broker 2 is fenced; one topic on both.
-    fn image(leader: Option<i32>) -> MetadataImage {
-        let mut image = MetadataImage::default();
-        for broker in [broker(1, false), broker(2, true)] {
-            image.brokers.insert(broker.id, broker);
-        }
-        let partition = PartitionRecord {
-            replicas: vec![BrokerId(1), BrokerId(2)],
-            in_sync: vec![BrokerId(1)],
-            leader: leader.map(BrokerId),
-            leader_epoch: LeaderEpoch(3),
-            partition_epoch: PartitionEpoch(4),
-        };
-        let topic = TopicRecord {
-            id: TOPIC,
-            name: "t".to_owned(),
-            partitions: vec![partition],
-            configs: Default::default(),
-        };
-        image.topic_ids.insert("t".to_owned(), TOPIC);
-        image.topics.insert(TOPIC, topic);
-        image
-    }
-
-    fn asked(topics: &[MetadataRequestTopic<'static>], version: i16) -> Wanted<'static> {
-        // Leaked so that the answers may borrow it.
-        let topics: &'static [_] = Box::leak(topics.to_vec().into_boxed_slice());
-        let request = MetadataRequest {
-            topics: Some(Array::from(topics)),
-            ..Default::default()
-        };
-        now(wanted(&request, version, &mut Pace::default()))
-    }
-
-    fn named(name: &'static str) -> MetadataRequestTopic<'static> {
-        MetadataRequestTopic {
-            topic_id: Uuid::ZERO,
-            name: Some(name),
-        }
-    }
-
-    #[test]
-    fn an_empty_list_means_all_topics_in_version_0_only() {
-        assert_eq!(asked(&[], 0), Wanted::All);
-        assert_eq!(asked(&[], 1), Wanted::Named(Vec::new()));
-    }
-
-    #[test]
-    fn a_name_given_twice_is_answered_once() {
-        let wanted = asked(&[named("a"), named("b"), named("a")], 1);
-        assert_eq!(wanted, Wanted::Named(vec!["a", "b"]));
-    }
-
-    #[test]
-    fn ids_count_from_version_12_on() {
-        let by_id = MetadataRequestTopic {
-            topic_id: Uuid(TOPIC.0),
-            name: None,
-        };
-        let by_id = [by_id];
-        assert_eq!(asked(&by_id, 12), Wanted::Identified(vec![TOPIC]));
-        assert_eq!(asked(&by_id, 10), Wanted::Invalid(vec![("", TOPIC)]));
-    }
-
-    #[test]
-    fn unknown_topics_are_told_apart() {
-        let image = image(Some(1));
-        let errors = HashMap::from([("late", ErrorCode::LeaderNotAvailable)]);
-        let code = |wanted: &Wanted<'_>| {
-            let mut pace = Pace::default();
-            now(topic_answers(
-                &image,
-                wanted,
-                &errors,
-                view(12),
-                |_| true,
-                &mut pace,
-            ))[0]
-                .error
-        };
-        let name = |name| code(&Wanted::Named(vec![name]));
-        assert_eq!(name("t"), ErrorCode::None);
-        assert_eq!(name("none"), ErrorCode::UnknownTopicOrPartition);
-        assert_eq!(name("late"), ErrorCode::LeaderNotAvailable);
-        assert_eq!(name("bad name"), ErrorCode::InvalidTopicException);
-        let id = Wanted::Identified(vec![TopicId([1; 16])]);
-        assert_eq!(code(&id), ErrorCode::UnknownTopicId);
-    }
-
-    #[test]
-    fn a_replica_on_a_fenced_broker_is_offline() {
-        let image = image(Some(1));
-        let partition = partition_answer(
-            &image,
-            TOPIC,
-            0,
-            &image.topics[&TOPIC].partitions[0],
-            view(9),
-        );
-        assert_eq!(partition.error, ErrorCode::None);
-        assert_eq!((partition.leader, partition.leader_epoch), (1, 3));
-        assert_eq!(
-            (partition.replicas, partition.offline),
-            (vec![1, 2], vec![2])
-        );
-    }
-
-    #[test]
-    fn a_replica_whose_log_has_failed_is_offline() {
-        let mut image = image(Some(1));
-        let state = control_api::replica_state::ReplicaState {
-            failed: vec![BrokerId(1)],
-            ..Default::default()
-        };
-        image.replica_states.insert((TOPIC, 0), state);
-        let record = &image.topics[&TOPIC].partitions[0];
-        let offline = |number| partition_answer(&image, TOPIC, number, record, view(9)).offline;
-        assert_eq!((offline(0), offline(1)), (vec![1, 2], vec![2]));
-    }
-
-    #[test]
-    fn a_leader_without_the_listener_is_offline() {
-        let image = image(Some(1));
-        let record = &image.topics[&TOPIC].partitions[0];
-        for (version, error) in [
-            (5, ErrorCode::LeaderNotAvailable),
-            (6, ErrorCode::ListenerNotFound),
-        ] {
-            let listener = "SSL";
-            let partition = partition_answer(
-                &image,
-                TOPIC,
-                0,
-                record,
-                View {
-                    listener,
-                    version,
-                    successors: None,
-                },
-            );
-            assert_eq!((partition.error, partition.leader), (error, NO_LEADER));
-            assert_eq!(partition.offline, [1, 2]);
-        }
-    }
-
-    #[test]
-    fn version_0_leaves_out_replicas_that_cannot_be_reached() {
-        let image = image(Some(1));
-        let partition = partition_answer(
-            &image,
-            TOPIC,
-            0,
-            &image.topics[&TOPIC].partitions[0],
-            view(0),
-        );
-        assert_eq!(partition.error, ErrorCode::ReplicaNotAvailable);
-        assert_eq!(partition.replicas, [1]);
-    }
-
-    #[test]
-    fn a_partition_that_no_live_broker_leads_has_no_leader() {
-        for leader in [None, Some(2)] {
-            let image = image(leader);
-            let partition = partition_answer(
-                &image,
-                TOPIC,
-                0,
-                &image.topics[&TOPIC].partitions[0],
-                view(9),
-            );
-            assert_eq!(partition.error, ErrorCode::LeaderNotAvailable);
-            assert_eq!(partition.leader, NO_LEADER);
-        }
-    }
-}
+mod tests;

@@ -97,7 +97,9 @@ mod streams;
 mod transactions;
 
 use self::fetch::sessions::FetchSessions;
+use self::metadata::shared::SharedResponses;
 use self::share::sessions::ShareSessions;
+use crate::limits::Budgets;
 use crate::transactions::producer_ids::ProducerIds;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -109,16 +111,18 @@ pub(crate) struct HandlerState {
     pub(crate) commits: Rc<commit_pipeline::CommitPipeline>,
     pub(crate) producer_ids: Rc<RefCell<ProducerIds>>,
     pub(crate) new_topics: auto_create::UnderWay,
+    pub(crate) metadata_responses: SharedResponses,
 }
 
 impl HandlerState {
-    pub(crate) fn new(seed: u64, share_session_bytes: usize) -> Self {
+    pub(crate) fn new(seed: u64, budgets: &Budgets) -> Self {
         HandlerState {
             fetch_sessions: RefCell::new(FetchSessions::new(seed)),
-            share_sessions: ShareSessions::new(share_session_bytes),
+            share_sessions: ShareSessions::new(budgets.shares),
             commits: Rc::default(),
             producer_ids: Rc::default(),
             new_topics: Rc::default(),
+            metadata_responses: SharedResponses::new(budgets.shared_responses),
         }
     }
 }

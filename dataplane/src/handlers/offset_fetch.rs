@@ -180,6 +180,12 @@ async fn confirm_unknown_topics<I: Io>(
     Ok(())
 }
 
+/// Whether it asks for all offsets of some group.
+pub(super) fn asks_for_all(request: &OffsetFetchRequest<'_>) -> bool {
+    let mut groups = request.groups.iter().take(ADMIN_ITEMS_MAX);
+    request.topics.is_none() || groups.any(|group| group.topics.is_none())
+}
+
 /// The groups asked for: exactly one before [`BATCHED_VERSION`].
 async fn wanted<'a>(
     request: &OffsetFetchRequest<'a>,

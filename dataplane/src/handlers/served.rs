@@ -5,7 +5,7 @@
 
 use super::*;
 use crate::io::{Charge, Gather, Instant, Io};
-use crate::limits::FETCH_WAIT_UNDER_PRESSURE_MS_MAX;
+use crate::limits::{FETCH_WAIT_UNDER_PRESSURE_MS_MAX, REQUEST_ELEMENT_BYTES};
 use crate::request::access::Rule;
 use crate::request::context::{self, RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -20,6 +20,8 @@ pub(crate) struct Call<'a, I: Io> {
     pub(crate) shard: &'a Rc<Shard<I>>,
     pub(crate) state: &'a HandlerState,
     pub(crate) request_memory: &'a RequestMemory,
+    pub(crate) listing_memory: &'a RequestMemory,
+    pub(crate) version: i16,
     /// For the copy of its frame.
     pub(crate) copied: Option<&'a Charge>,
     /// When its turn came.
@@ -30,6 +32,25 @@ impl<I: Io> Call<'_, I> {
     fn topics(&self) -> usize {
         self.shard.with_image(|image| image.topics.len())
     }
+
+    /// The elements to reserve for a listing whose size only its handler finds out. A shard builds
+    /// at most four of those at a time.
+    fn unknown(&self) -> usize {
+        self.shard.budgets.listings / 4 / REQUEST_ELEMENT_BYTES
+    }
+
+    /// Waits for the memory that a request and its response may take.
+    async fn reserve(&self, api: ApiKey, elements: usize, listed: usize) -> Option<Charge> {
+        let memory = if listed > 0 {
+            self.listing_memory
+        } else {
+            self.request_memory
+        };
+        let bytes = elements
+            .saturating_add(listed)
+            .saturating_mul(element_bytes(api));
+        memory.charge(&self.shard.io, bytes).await
+    }
 }
 
 /// A handler gets the shard's `Services`, or the whole shard if its row says `on shard`.
@@ -38,6 +59,7 @@ impl<I: Io> Call<'_, I> {
 /// - `with`: state that the handler takes;
 /// - `timeout`: the field that sets the request's deadline;
 /// - `unnamed`: how many elements the request means without naming them, which count against the request memory;
+/// - `lists`: how many elements its response may add to those; with any, the request counts against the listing memory instead;
 /// - `limit`: a function that lowers what the request asks for.
 macro_rules! apis {
     (@context $shard:ident) => { &$shard.services };
@@ -48,7 +70,7 @@ macro_rules! apis {
         |$call:ident|
         Produce needs [$($produce_rule:tt)+];
         $($api:ident needs [$($rule:tt)+]: $module:ident :: $request:ident $(on $scope:ident)? $({
-            $(with: $state:expr,)? $(timeout: $timeout_ms:ident,)? $(unnamed: $unnamed:expr,)? $(limit: $limit:ident,)?
+            $(with: $state:expr,)? $(timeout: $timeout_ms:ident,)? $(unnamed: $unnamed:expr,)? $(lists: $lists:expr,)? $(limit: $limit:ident,)?
         })?;)*
     ) => {
         /// The versions of an API that are answered.
@@ -70,12 +92,13 @@ macro_rules! apis {
         }
 
         /// Decodes a request, waits for the memory that it may come to, and awaits its handler. Produce takes another way.
+        /// It also returns that reservation, for the response.
         pub(crate) async fn handle<I: Io>(
             $call: Call<'_, I>,
             mut context: RequestContext<'_>,
             reader: &mut Reader<'_>,
             answer: &mut Gather,
-        ) -> Result<Handled, RequestError> {
+        ) -> Result<(Handled, Option<Charge>), RequestError> {
             let (api, shard) = (context.to.api, $call.shard);
             match api {
                 ApiKey::Produce => Err(RequestError::UnknownApi(api as i16)),
@@ -83,12 +106,12 @@ macro_rules! apis {
                     let request = messages::$request::decode_in_turns(reader, context.version()).await?;
                     $($(context.deadline = context::deadline($call.at, request.$timeout_ms);)?)?
                     let unnamed = 0 $($(+ elements(&request, $unnamed))?)?;
+                    let listed = 0 $($(+ elements(&request, $lists))?)?;
                     let elements = shard.budgets.request_elements() - reader.elements_left() + unnamed;
-                    let bytes = elements.saturating_mul(element_bytes(api));
-                    let _charge = $call.request_memory.charge(&shard.io, bytes).await;
-                    $($(let request = $limit(request, shard, &context, [$call.copied, _charge.as_ref()]);)?)?
+                    let reserved = $call.reserve(api, elements, listed).await;
+                    $($(let request = $limit(request, shard, &context, [$call.copied, reserved.as_ref()]);)?)?
                     let handled = $module::handle(apis!(@context shard $($scope)?), $($($state,)?)? &context, &request, answer).await?;
-                    Ok(Handled::from(handled))
+                    Ok((Handled::from(handled), reserved))
                 })*
             }
         }
@@ -105,18 +128,25 @@ apis! {
     };
     ListOffsets needs [Describe on Topic]: list_offsets::ListOffsetsRequest on shard;
     Metadata needs [Describe on Topic]: metadata::MetadataRequest {
-        with: &call.state.new_topics,
-        unnamed: |request| if request.topics.is_none() { call.topics() } else { 0 },
+        with: metadata::State {
+            new_topics: &call.state.new_topics,
+            responses: &call.state.metadata_responses,
+            listing_memory: call.listing_memory,
+        },
+        unnamed: |request| if metadata::asks_for_all(request, call.version) { call.topics() } else { 0 },
     };
     OffsetCommit needs [Read on Group]: offset_commit::OffsetCommitRequest { with: &call.state.commits, };
-    OffsetFetch needs [Describe on Group]: offset_fetch::OffsetFetchRequest { with: &call.state.commits, };
+    OffsetFetch needs [Describe on Group]: offset_fetch::OffsetFetchRequest {
+        with: &call.state.commits,
+        lists: |request| if offset_fetch::asks_for_all(request) { call.unknown() } else { 0 },
+    };
     FindCoordinator needs [Describe on Group]: find_coordinator::FindCoordinatorRequest;
     JoinGroup needs [Read on Group]: join_group::JoinGroupRequest;
     Heartbeat needs [Read on Group]: heartbeat::HeartbeatRequest;
     LeaveGroup needs [Read on Group]: leave_group::LeaveGroupRequest;
     SyncGroup needs [Read on Group]: sync_group::SyncGroupRequest;
-    DescribeGroups needs [Describe on Group]: describe_groups::DescribeGroupsRequest;
-    ListGroups needs [Describe on Group]: list_groups::ListGroupsRequest;
+    DescribeGroups needs [Describe on Group]: describe_groups::DescribeGroupsRequest { lists: |_| call.unknown(), };
+    ListGroups needs [Describe on Group]: list_groups::ListGroupsRequest { lists: |_| 2 * call.unknown(), };
     SaslHandshake needs [nothing]: sasl_handshake::SaslHandshakeRequest on shard;
     ApiVersions needs [nothing]: api_versions::ApiVersionsRequest { with: &told(), };
     CreateTopics needs [Create on Topic]: create_topics::CreateTopicsRequest on shard { timeout: timeout_ms, };
@@ -129,52 +159,59 @@ apis! {
     EndTxn needs [Write on TransactionalId]: end_txn::EndTxnRequest;
     WriteTxnMarkers needs [ClusterAction on Cluster]: write_txn_markers::WriteTxnMarkersRequest;
     TxnOffsetCommit needs [Write on TransactionalId]: txn_offset_commit::TxnOffsetCommitRequest;
-    DescribeAcls needs [Describe on Cluster]: describe_acls::DescribeAclsRequest { unnamed: |_| describe_acls::response_elements(&call.shard.services), };
+    DescribeAcls needs [Describe on Cluster]: describe_acls::DescribeAclsRequest { lists: |_| describe_acls::response_elements(&call.shard.services), };
     CreateAcls needs [Alter on Cluster]: create_acls::CreateAclsRequest;
-    DeleteAcls needs [Alter on Cluster]: delete_acls::DeleteAclsRequest { unnamed: |_| describe_acls::response_elements(&call.shard.services), };
+    DeleteAcls needs [Alter on Cluster]: delete_acls::DeleteAclsRequest { lists: |_| describe_acls::response_elements(&call.shard.services), };
     DescribeConfigs needs [DescribeConfigs on Topic]: describe_configs::DescribeConfigsRequest on shard;
     AlterConfigs needs [AlterConfigs on Topic]: alter_configs::AlterConfigsRequest on shard;
-    DescribeLogDirs needs [Describe on Cluster]: describe_log_dirs::DescribeLogDirsRequest on shard;
+    DescribeLogDirs needs [Describe on Cluster]: describe_log_dirs::DescribeLogDirsRequest on shard { lists: |_| call.unknown(), };
     SaslAuthenticate needs [nothing]: sasl_authenticate::SaslAuthenticateRequest on shard;
     CreatePartitions needs [Alter on Topic]: create_partitions::CreatePartitionsRequest { timeout: timeout_ms, };
     DeleteGroups needs [Delete on Group]: delete_groups::DeleteGroupsRequest { with: &call.state.commits, };
-    ElectLeaders needs [Alter on Cluster]: elect_leaders::ElectLeadersRequest { timeout: timeout_ms, };
+    ElectLeaders needs [Alter on Cluster]: elect_leaders::ElectLeadersRequest {
+        timeout: timeout_ms,
+        lists: |request| if request.topic_partitions.is_none() { call.unknown() } else { 0 },
+    };
     IncrementalAlterConfigs needs [AlterConfigs on Topic]: incremental_alter_configs::IncrementalAlterConfigsRequest on shard;
     AlterPartitionReassignments needs [Alter on Cluster]: alter_partition_reassignments::AlterPartitionReassignmentsRequest { timeout: timeout_ms, };
-    ListPartitionReassignments needs [Describe on Cluster]: list_partition_reassignments::ListPartitionReassignmentsRequest;
+    ListPartitionReassignments needs [Describe on Cluster]: list_partition_reassignments::ListPartitionReassignmentsRequest { lists: |_| call.unknown(), };
     OffsetDelete needs [Delete on Group]: offset_delete::OffsetDeleteRequest;
     DescribeClientQuotas needs [DescribeConfigs on Cluster]: describe_client_quotas::DescribeClientQuotasRequest {
-        unnamed: |_| call.shard.image().security.quotas.len(),
+        lists: |_| call.shard.image().security.quotas.len(),
     };
     AlterClientQuotas needs [AlterConfigs on Cluster]: alter_client_quotas::AlterClientQuotasRequest;
     DescribeUserScramCredentials needs [Describe on Cluster]: describe_user_scram_credentials::DescribeUserScramCredentialsRequest {
-        unnamed: |_| call.shard.image().security.users.len(),
+        lists: |_| call.shard.image().security.users.len(),
     };
     AlterUserScramCredentials needs [Alter on Cluster]: alter_user_scram_credentials::AlterUserScramCredentialsRequest;
     DescribeQuorum needs [Describe on Cluster]: describe_quorum::DescribeQuorumRequest;
     UpdateFeatures needs [Alter on Cluster]: update_features::UpdateFeaturesRequest { timeout: timeout_ms, };
     DescribeCluster needs [nothing]: describe_cluster::DescribeClusterRequest;
-    DescribeProducers needs [Read on Topic]: describe_producers::DescribeProducersRequest on shard;
+    DescribeProducers needs [Read on Topic]: describe_producers::DescribeProducersRequest on shard { lists: |_| call.unknown(), };
     UnregisterBroker needs [Alter on Cluster]: unregister_broker::UnregisterBrokerRequest;
     DescribeTransactions needs [Describe on TransactionalId]: describe_transactions::DescribeTransactionsRequest {
-        unnamed: |_| describe_transactions::RESPONSE_PARTITIONS_MAX,
+        lists: |_| describe_transactions::RESPONSE_PARTITIONS_MAX,
     };
     ListTransactions needs [Describe on TransactionalId]: list_transactions::ListTransactionsRequest {
-        unnamed: |_| list_transactions::LISTING_BYTES_MAX / element_bytes(ApiKey::ListTransactions),
+        lists: |_| list_transactions::LISTING_BYTES_MAX / element_bytes(ApiKey::ListTransactions),
     };
     ConsumerGroupHeartbeat needs [Read on Group]: consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
-    ConsumerGroupDescribe needs [Describe on Group]: consumer_group_describe::ConsumerGroupDescribeRequest;
-    ListConfigResources needs [DescribeConfigs on Cluster]: list_config_resources::ListConfigResourcesRequest { unnamed: |_| call.topics(), };
-    DescribeTopicPartitions needs [Describe on Topic]: describe_topic_partitions::DescribeTopicPartitionsRequest;
+    ConsumerGroupDescribe needs [Describe on Group]: consumer_group_describe::ConsumerGroupDescribeRequest { lists: |_| call.unknown(), };
+    ListConfigResources needs [DescribeConfigs on Cluster]: list_config_resources::ListConfigResourcesRequest {
+        lists: |_| call.topics() + call.shard.with_image(|image| image.group_configs.len()),
+    };
+    DescribeTopicPartitions needs [Describe on Topic]: describe_topic_partitions::DescribeTopicPartitionsRequest {
+        lists: |_| describe_topic_partitions::PARTITIONS_MAX,
+    };
     ShareGroupHeartbeat needs [Read on Group]: share_group_heartbeat::ShareGroupHeartbeatRequest;
-    ShareGroupDescribe needs [Describe on Group]: share_group_describe::ShareGroupDescribeRequest;
+    ShareGroupDescribe needs [Describe on Group]: share_group_describe::ShareGroupDescribeRequest { lists: |_| call.unknown(), };
     ShareFetch needs [Read on Group]: share_fetch::ShareFetchRequest on shard { with: &call.state.share_sessions, limit: limit_share_fetch, };
     ShareAcknowledge needs [Read on Group]: share_acknowledge::ShareAcknowledgeRequest on shard { with: &call.state.share_sessions, };
     AddRaftVoter needs [Alter on Cluster]: add_raft_voter::AddRaftVoterRequest;
     RemoveRaftVoter needs [Alter on Cluster]: remove_raft_voter::RemoveRaftVoterRequest;
     StreamsGroupHeartbeat needs [Read on Group]: streams_group_heartbeat::StreamsGroupHeartbeatRequest on shard { with: &call.state.new_topics, };
-    StreamsGroupDescribe needs [Describe on Group]: streams_group_describe::StreamsGroupDescribeRequest;
-    DescribeShareGroupOffsets needs [Describe on Group]: describe_share_group_offsets::DescribeShareGroupOffsetsRequest on shard;
+    StreamsGroupDescribe needs [Describe on Group]: streams_group_describe::StreamsGroupDescribeRequest { lists: |_| call.unknown(), };
+    DescribeShareGroupOffsets needs [Describe on Group]: describe_share_group_offsets::DescribeShareGroupOffsetsRequest on shard { lists: |_| call.unknown(), };
     AlterShareGroupOffsets needs [Read on Group]: alter_share_group_offsets::AlterShareGroupOffsetsRequest;
     DeleteShareGroupOffsets needs [Delete on Group]: delete_share_group_offsets::DeleteShareGroupOffsetsRequest;
 }

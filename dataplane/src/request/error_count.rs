@@ -21,7 +21,7 @@ thread_local! {
 
 /// Notes a response, with its last error code or 0.
 #[inline]
-pub(super) fn note(code: i16) {
+pub(crate) fn note(code: i16) {
     if code != 0 {
         let earlier = ENCODED.get().map_or(0, |errors| errors.responses);
         ENCODED.set(Some(Errors {

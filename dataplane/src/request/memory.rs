@@ -1,8 +1,10 @@
 //! The memory of one shard in which requests are looked at and their answers wait for their clients; that of records is counted elsewhere.
 //!
 //! What a request names becomes several structures on the way to its answer, so each element is counted as what it may come to. A
-//! request for which there is no room waits in line, and its socket is not read. What is counted is given back before anything else
-//! is waited for here, so nobody waits for somebody who waits.
+//! request for which there is no room waits in line, and its socket is not read. Its response takes over the reservation.
+//!
+//! A shard has two such budgets, so that listings of the whole cluster do not delay fetches. A task that holds request memory may wait
+//! for listing memory, but never the reverse, and none waits for a budget of which it holds a part.
 
 use crate::io::{Charge, Io, MemoryBudget};
 use crate::limits::*;
@@ -42,7 +44,12 @@ impl RequestMemory {
         if bytes <= REQUEST_BYTES_NOT_COUNTED {
             return None;
         }
-        Some(self.line.until(io, || self.try_charge(bytes)).await)
+        Some(self.charge_any(io, bytes).await)
+    }
+
+    /// As [`RequestMemory::charge`], however few the bytes are.
+    pub(crate) async fn charge_any<I: Io>(&self, io: &I, bytes: usize) -> Charge {
+        self.line.until(io, || self.try_charge(bytes)).await
     }
 
     fn try_charge(&self, bytes: usize) -> Option<Charge> {

@@ -8,7 +8,7 @@ use crate::security::Listener;
 use crate::security::quota::{Admission, ConnectionLimits};
 use crate::server::clients::{Clients, Move};
 use crate::server::connection;
-use crate::server::overflow::Overflow;
+use crate::server::overflow::{Limit, Overflow};
 use crate::shard::message::ClientHandoff;
 use crate::shard::reconcile::configs_of_broker;
 use crate::task::pace;
@@ -25,10 +25,12 @@ struct Acceptor<I: Io> {
     overflow: Rc<Overflow<I>>,
     limits: ConnectionLimits,
     directory: Arc<Directory>,
-    connections_max: usize,
+    /// What the process has descriptors and memory for.
+    capacity: Limit,
 }
 
-/// With `connections_max` of them on all shards, or beyond a configured limit, the next is closed unless it is a replication stream.
+/// With `connections_max` of them on all shards, with as many as the memory allows, or beyond a configured limit, the next is closed
+/// unless it is a replication stream.
 pub(super) fn start<I: Io>(
     clients: &Rc<Clients<I>>,
     sockets: Vec<I::Listener>,
@@ -37,12 +39,25 @@ pub(super) fn start<I: Io>(
     let shard = &clients.shard;
     let security = &shard.security;
     let exempt = (security.listeners.len() > 1).then_some(security.inter_broker.name.as_str());
+    let shards = clients.loads.len();
+    let of_files = Limit {
+        connections: connections_max,
+        remedy: "raise the open files limit (ulimit -n)",
+    };
+    let of_memory = Limit {
+        connections: shard.budgets.connections.saturating_mul(shards),
+        remedy: "raise --memory",
+    };
+    let of_shards = Limit {
+        connections: CONNECTIONS_MAX * shards,
+        remedy: "raise --shards",
+    };
     let acceptor = Rc::new(Acceptor {
         clients: clients.clone(),
-        overflow: Overflow::new(shard.clone()),
+        overflow: Overflow::new(clients.clone()),
         limits: ConnectionLimits::exempting(exempt),
         directory: Arc::default(),
-        connections_max: connections_max.min(CONNECTIONS_MAX * clients.loads.len()),
+        capacity: of_files.min(of_memory).min(of_shards),
     });
     for (socket, listener) in sockets.into_iter().zip(&shard.security.listeners) {
         (shard.io).spawn(acceptor.clone().run(socket, listener.clone()));
@@ -77,8 +92,11 @@ impl<I: Io> Acceptor<I> {
     async fn admit(&self, socket: I::Socket, mut peer: Peer) {
         let shard = &self.clients.shard;
         let configs = shard.with_image(|image| configs_of_broker(image, shard.broker));
-        let limit = self.connections_max.min(configured_max(&configs));
-        if count(&self.clients) >= limit {
+        let limit = self.capacity.min(Limit {
+            connections: configured_max(&configs),
+            remedy: "raise `max.connections`",
+        });
+        if count(&self.clients) >= limit.connections {
             return self.overflow.take(socket, peer, Some(limit)).await;
         }
         let (name, ip, now) = (&peer.listener.name, peer.address.ip(), shard.io.now());

@@ -13,8 +13,10 @@ use crate::request::context::Peer;
 use crate::request::memory::RequestMemory;
 use crate::server::login_queue::LoginQueue;
 use crate::server::pending::{Pending, PendingRequest};
+use crate::server::refusals::Refusals;
 use crate::shard::Shard;
 use crate::task::log_limit::LogLimit;
+use control_api::failures::FailureKind;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -35,6 +37,8 @@ const EVICTION_LOG_INTERVAL_MS: u64 = 10_000;
 pub struct Clients<I: Io> {
     pub shard: Rc<Shard<I>>,
     pub request_memory: RequestMemory,
+    pub(super) listing_memory: RequestMemory,
+    pub(super) refusals: Refusals,
     pub(super) state: HandlerState,
     pub(super) answered_produces: produce::Answered<I>,
     /// When a producer was answered last.
@@ -48,11 +52,13 @@ pub struct Clients<I: Io> {
     client_logins: Rc<LoginQueue>,
     inter_broker_logins: Rc<LoginQueue>,
     pub(super) failed_logins: LogLimit,
-    pub(super) large_requests: LogLimit,
+    large_requests: LogLimit,
     pub(super) unsupported_requests: LogLimit,
     pub(super) quota_disconnects: LogLimit,
     /// For requests that wait for a quota.
     pub(super) throttled_frames: MemoryBudget,
+    /// For appended Produce requests that wait for request memory.
+    pub(super) waiting_produces: MemoryBudget,
     /// Connections in a TLS handshake, which are not in `connections` yet.
     pub(super) handshakes: Cell<usize>,
     /// When this shard, if saturated, may give away its next connection.
@@ -63,12 +69,15 @@ impl<I: Io> Clients<I> {
     pub(super) fn new(shard: Rc<Shard<I>>, loads: Arc<[AtomicUsize]>) -> Rc<Self> {
         Rc::new(Clients {
             request_memory: RequestMemory::new(shard.budgets.requests),
-            state: HandlerState::new(shard.io.random_u64(), shard.budgets.shares),
+            listing_memory: RequestMemory::new(shard.budgets.listings),
+            refusals: Refusals::default(),
+            state: HandlerState::new(shard.io.random_u64(), &shard.budgets),
             answered_produces: produce::Answered::default(),
             large_requests: LogLimit::default(),
             unsupported_requests: LogLimit::default(),
             quota_disconnects: LogLimit::default(),
             throttled_frames: MemoryBudget::new(shard.budgets.large_frames / 4),
+            waiting_produces: MemoryBudget::new(shard.budgets.requests / 4),
             produced_at: Cell::new(None),
             connections: Registry::default(),
             loads,
@@ -108,6 +117,21 @@ impl<I: Io> Clients<I> {
             tracing::warn!(%client, %error, total = before + 1, "disconnected a slow client");
         }
         self.evictions.set((before + 1, next_log));
+        self.report_slow_client(client);
+    }
+
+    fn report_slow_client(&self, client: &Peer) {
+        let text = format_args!("{client} held memory that other clients waited for");
+        (self.refusals).report(&self.shard, FailureKind::SlowClient, text);
+    }
+
+    /// Reports a client that was disconnected for a request beyond a limit.
+    pub(super) fn refused_request(&self, client: &Peer, error: &dyn Display, reason: &str) {
+        if let Some(suppressed) = self.large_requests.allow(self.shard.io.now()) {
+            tracing::warn!(%client, %error, suppressed, "closed a connection whose {reason}");
+        }
+        let text = format_args!("{client}: {error}; the {reason}");
+        (self.refusals).report(&self.shard, FailureKind::RefusedRequest, text);
     }
 
     /// Makes the number of open connections visible to the accepting shard and the metrics.
@@ -222,6 +246,9 @@ impl<I: Io> Registry<I> {
                 "disconnected a client that is too slow to read its response while other fetches wait for memory"
             );
             io.shutdown(&hoarder.socket);
+            if let Some(client) = hoarder.client.upgrade() {
+                client.clients.report_slow_client(&client.peer);
+            }
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::connection::frame::{FrameError, FrameReader};
 use crate::connection::outbox::Outbox;
 use crate::connection::stream::Stream;
 use crate::handlers::produce::Traffic;
-use crate::io::{Gather, Instant, Io};
+use crate::io::{Gather, GatherPart, Instant, Io};
 use crate::limits::*;
 use crate::metrics::{ShardMetrics, Stage};
 use crate::partition::routes::ShardId;
@@ -37,7 +37,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
-use wire::{ApiKey, EncodeError};
+use wire::{ApiKey, DecodeError, EncodeError};
 
 /// Serves a connection that was just accepted.
 pub(super) fn begin<I: Io>(clients: &Rc<Clients<I>>, socket: I::Socket, peer: Peer) {
@@ -157,13 +157,8 @@ async fn read<I: Io>(client: Rc<Client<I>>, permit: Option<LoginPermit>) {
         Err(RequestError::Frame(error @ FrameError::UnexpectedTls)) => {
             login::log(&client.clients, &client.peer, &error);
         }
-        Err(RequestError::Frame(FrameError::BadLength(wire::FrameError::TooLong {
-            length,
-            max,
-        }))) if max == shard.budgets.frame && length <= crate::limits::FRAME_BYTES_MAX => {
-            if let Some(suppressed) = client.clients.large_requests.allow(shard.io.now()) {
-                tracing::warn!(client = %client.peer, length, max, suppressed, "closed a connection whose request is too large for the memory; raise --memory or lower --shards");
-            }
+        Err(error) if let Some(reason) = exceeded_limit(shard, &error) => {
+            client.clients.refused_request(&client.peer, &error, reason);
         }
         Err(error @ (RequestError::UnsupportedVersion { .. } | RequestError::UnknownApi(_))) => {
             shard.metrics.families.unsupported_requests.inc();
@@ -176,6 +171,27 @@ async fn read<I: Io>(client: Rc<Client<I>>, permit: Option<LoginPermit>) {
     }
     client.outbox.finish();
     (client.clients.state.share_sessions).disconnect(shard, &client.peer);
+}
+
+/// Why the request was too large, if that is the error.
+fn exceeded_limit<I: Io>(shard: &Shard<I>, error: &RequestError) -> Option<&'static str> {
+    /// The length that four printable characters read as, at least.
+    const TEXT_LENGTH_MIN: usize = 0x2020_2020;
+    let more_memory_helps = match error {
+        RequestError::Frame(FrameError::BadLength(wire::FrameError::TooLong {
+            length, ..
+        })) if *length < TEXT_LENGTH_MIN => *length <= FRAME_BYTES_MAX,
+        RequestError::Malformed(DecodeError::ElementsLimited { .. }) => {
+            shard.budgets.request_elements() < REQUEST_ELEMENTS_MAX
+        }
+        RequestError::TooLarge(_) => false,
+        _ => return None,
+    };
+    Some(if more_memory_helps {
+        "request is too large for the memory; raise --memory or lower --shards"
+    } else {
+        "request is too large; the client must send smaller ones"
+    })
 }
 
 /// Another broker has connected, and wants a shard: its socket goes there. If that has very much to do, the other tries again.
@@ -356,6 +372,10 @@ async fn send_answers<I: Io>(
     *message = returned;
     // An idle connection keeps nothing of its last answer's memory.
     message.clear();
+    let parts_bytes = message.parts.capacity() * size_of::<GatherPart>();
+    if message.inline.capacity().max(parts_bytes) > REQUEST_BYTES_NOT_COUNTED {
+        *message = Gather::default();
+    }
     (shard.io).release_after_sends(client.stream.socket(), &mut kept.borrow_mut());
     outbox.sent(answered.bytes);
     answered.observe_sent(shard.io.now());

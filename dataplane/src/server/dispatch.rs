@@ -16,7 +16,7 @@ use crate::request::respond::AnswerTo;
 use crate::server::clients::{Client, Clients};
 use crate::server::pending::{Pending, PendingRequest, Started};
 use crate::task::boxed::boxed;
-use crate::task::pace;
+use crate::task::{pace, select};
 use smallvec::SmallVec;
 use wire::messages::produce::ProduceRequest;
 use wire::{ApiKey, Reader, RequestHeader, Scratch};
@@ -49,7 +49,8 @@ pub(super) async fn begin<I: Io>(
     if handshake::is_hello(&bytes) {
         return Err(RequestError::Stream(bytes));
     }
-    let (api, mut pending) = boxed(|| handle(client, started, bytes, copied.as_ref())).await?;
+    let (api, mut pending, reserved) =
+        boxed(|| handle(client, started, bytes, copied.as_ref())).await?;
     drop(copied);
     if matches!(api, ApiKey::Fetch | ApiKey::ShareFetch) {
         // Its fetch session is on this shard.
@@ -62,14 +63,44 @@ pub(super) async fn begin<I: Io>(
         pending = Pending::Answered(later.take());
     }
     if let Pending::Answered(answer) = &mut pending {
-        let kept = clients
-            .request_memory
-            .charge(&shard.io, answer.inline.len());
+        let kept = response_charge(client, reserved, answer.inline.len());
         answer.charges.extend(kept.await);
     }
     let begun = shard.io.now();
     PendingRequest::new(api, started, begun, pending).wait_in(outbox);
     check_closing(client).map(|()| begun)
+}
+
+/// What a response of `bytes` bytes holds until it is sent.
+async fn response_charge<I: Io>(
+    client: &Client<I>,
+    reserved: Option<Charge>,
+    bytes: usize,
+) -> Option<Charge> {
+    let is_small = bytes <= REQUEST_BYTES_NOT_COUNTED;
+    if is_small && client.outbox.bytes() <= REQUEST_BYTES_NOT_COUNTED {
+        return None;
+    }
+    if let Some(mut reserved) = reserved {
+        // If it cannot grow it stays. To release it and wait would let more responses be built.
+        reserved.resize(bytes);
+        return Some(reserved);
+    }
+    let Clients {
+        shard,
+        request_memory,
+        ..
+    } = &*client.clients;
+    let charged = async { Some(request_memory.charge_any(&shard.io, bytes).await) };
+    if !is_small {
+        return Box::pin(charged).await;
+    }
+    // Small responses add up behind a client that does not read. One that reads needs no charge.
+    let drained = async {
+        client.outbox.drained().await;
+        None
+    };
+    Box::pin(select::either(charged, drained)).await
 }
 
 /// After a failed login, the connection ends with the response.
@@ -156,7 +187,13 @@ async fn begin_produce<I: Io>(
     if produce.is_answered(acks)? {
         let bytes = produce.bytes();
         if bytes > REQUEST_BYTES_NOT_COUNTED {
-            frame.clear();
+            // Without room to wait in, it keeps its frame, so that fewer further frames are read.
+            let waiting = clients.waiting_produces.try_charge(bytes);
+            if waiting.is_some() {
+                frame.clear();
+            } else {
+                frame.settle(&shard.frame_memory);
+            }
             frames.release_buffers();
             produce.keep(clients.request_memory.charge(&shard.io, bytes).await);
         }
@@ -318,17 +355,18 @@ fn answer_to(
     })
 }
 
-/// Handles any request but Produce; returns its API and what becomes its answer.
+/// Handles any request but Produce; returns its API, what becomes its answer, and the memory reserved for a finished one.
 async fn handle<I: Io>(
     client: &Client<I>,
     started: Started,
     frame: Vec<u8>,
     copied: Option<&Charge>,
-) -> Result<(ApiKey, Pending<I>), RequestError> {
+) -> Result<(ApiKey, Pending<I>, Option<Charge>), RequestError> {
     let Clients {
         shard,
         state,
         request_memory,
+        listing_memory,
         ..
     } = &*client.clients;
     let mut reader = Reader::new(&frame).with_elements_max(shard.budgets.request_elements());
@@ -339,7 +377,7 @@ async fn handle<I: Io>(
     let mut answer = Gather::default();
     if api == ApiKey::ApiVersions && !versions.contains(&header.api_version) {
         handlers::api_versions::unsupported(header.correlation_id, &mut answer)?;
-        return Ok((api, Pending::Answered(answer)));
+        return Ok((api, Pending::Answered(answer), None));
     }
     let context = RequestContext {
         peer: &client.peer,
@@ -358,13 +396,14 @@ async fn handle<I: Io>(
         shard,
         state,
         request_memory,
+        listing_memory,
+        version: header.api_version,
         copied,
         at: started.at,
     };
-    let handled = served::handle(call, context, &mut reader, &mut answer).await?;
-    let pending = match handled {
-        Handled::Answered => Pending::Answered(answer),
-        Handled::Later(later) => Pending::Later(later),
-    };
-    Ok((api, pending))
+    let (handled, reserved) = served::handle(call, context, &mut reader, &mut answer).await?;
+    Ok(match handled {
+        Handled::Answered => (api, Pending::Answered(answer), reserved),
+        Handled::Later(later) => (api, Pending::Later(later), None),
+    })
 }

@@ -14,6 +14,7 @@ mod migration;
 mod overflow;
 mod pending;
 mod quota_wait;
+mod refusals;
 mod retention_checks;
 mod revocation;
 mod throttle;

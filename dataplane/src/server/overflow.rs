@@ -6,13 +6,15 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use control_api::failures::FailureKind;
+
+use super::clients::Clients;
 use super::connection;
 use crate::connection::peer::Peer;
 use crate::connection::stream::Stream;
 use crate::io::{Instant, Io};
 use crate::limits::OVERFLOW_CONNECTIONS_MAX;
 use crate::replica::handshake;
-use crate::shard::Shard;
 use crate::task::bounded::BoundedTasks;
 use crate::task::select;
 
@@ -25,17 +27,24 @@ const BURST_PAUSE_MS: u64 = 2;
 
 const WARN_INTERVAL_MS: u64 = 10_000;
 
+/// A limit on all of a broker's connections. The lower one compares as less.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Limit {
+    pub(super) connections: usize,
+    pub(super) remedy: &'static str,
+}
+
 pub(super) struct Overflow<I: Io> {
-    shard: Rc<Shard<I>>,
+    clients: Rc<Clients<I>>,
     waiting: BoundedTasks,
     accepted: Cell<usize>,
     warned: Cell<Option<Instant>>,
 }
 
 impl<I: Io> Overflow<I> {
-    pub(super) fn new(shard: Rc<Shard<I>>) -> Rc<Self> {
+    pub(super) fn new(clients: Rc<Clients<I>>) -> Rc<Self> {
         Rc::new(Overflow {
-            shard,
+            clients,
             waiting: BoundedTasks::new(OVERFLOW_CONNECTIONS_MAX),
             accepted: Cell::new(0),
             warned: Cell::new(None),
@@ -43,8 +52,8 @@ impl<I: Io> Overflow<I> {
     }
 
     /// Takes a connection beyond the broker's `limit`, or beyond a narrower one. The caller accepts the next one when this returns.
-    pub(super) async fn take(self: &Rc<Self>, socket: I::Socket, peer: Peer, limit: Option<usize>) {
-        let io = &self.shard.io;
+    pub(super) async fn take(self: &Rc<Self>, socket: I::Socket, peer: Peer, limit: Option<Limit>) {
+        let io = &self.clients.shard.io;
         io.spawn(self.clone().screen(socket, peer, limit));
         self.accepted.set(self.accepted.get() + 1);
         if self
@@ -58,7 +67,7 @@ impl<I: Io> Overflow<I> {
 
     /// Only the replication listener spends a TLS handshake on a connection that it may close.
     async fn receive_hello(&self, socket: I::Socket, peer: &Peer) -> Option<(Stream<I>, Vec<u8>)> {
-        let (shard, io) = (&self.shard, &self.shard.io);
+        let (shard, io) = (&self.clients.shard, &self.clients.shard.io);
         let stream = match &peer.listener.tls {
             None => Stream::plain(socket),
             Some(_) if peer.listener.name != shard.security.inter_broker.name => return None,
@@ -73,20 +82,28 @@ impl<I: Io> Overflow<I> {
         Some((stream, hello))
     }
 
-    async fn screen(self: Rc<Self>, socket: I::Socket, peer: Peer, limit: Option<usize>) {
-        let io = &self.shard.io;
+    async fn screen(self: Rc<Self>, socket: I::Socket, peer: Peer, limit: Option<Limit>) {
+        let io = &self.clients.shard.io;
         let first = self.receive_hello(socket, &peer);
         let ms_max = (peer.listener.tls.as_ref()).map_or(HELLO_MS_MAX, |_| TLS_HELLO_MS_MAX);
         let limited = select::until(io, io.now().after_ms(ms_max), first);
         if let Some(Some(Some((stream, hello)))) = self.waiting.run(limited).await {
-            return connection::hand_stream_on(&self.shard, stream, peer.address, hello).await;
+            return connection::hand_stream_on(&self.clients.shard, stream, peer.address, hello)
+                .await;
         }
         // The narrower limits report for themselves.
-        let Some(limit) = limit else {
+        let Some(Limit {
+            connections,
+            remedy,
+        }) = limit
+        else {
             return;
         };
-        let refused = &self.shard.metrics.families.quotas.refused;
+        let refused = &self.clients.shard.metrics.families.quotas.refused;
         refused.broker_connections.inc();
+        let text = format_args!("it is at its limit of {connections}; {remedy}");
+        let kind = FailureKind::RefusedConnection;
+        (self.clients.refusals).report(&self.clients.shard, kind, text);
         let now = io.now();
         if self
             .warned
@@ -95,8 +112,8 @@ impl<I: Io> Overflow<I> {
         {
             self.warned.set(Some(now));
             tracing::warn!(
-                limit,
-                "rejecting connections: the connection limit is reached; raise `max.connections` or the open files limit (ulimit -n)"
+                limit = connections,
+                "rejecting connections: the connection limit is reached; {remedy}"
             );
         }
     }

@@ -16,6 +16,9 @@ const FULL_BYTES: usize = 1536 * MIB;
 /// An open partition takes about half of this.
 const WORKING_BYTES_PER_PARTITION: usize = 16 << 10;
 
+/// What a connection takes with a waiting fetch and its socket, apart from the budgets.
+const CONNECTION_BYTES: usize = 32 << 10;
+
 /// In bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Budgets {
@@ -27,6 +30,10 @@ pub struct Budgets {
     pub unread: usize,
     pub tls_sends: usize,
     pub requests: usize,
+    /// For responses that grow with the cluster and not with their requests.
+    pub listings: usize,
+    /// The cache of encoded Metadata responses.
+    pub shared_responses: usize,
     pub copied_records: usize,
     pub groups: usize,
     /// For the delivery state of share groups, and as much again for their sessions.
@@ -43,6 +50,8 @@ pub struct Budgets {
     pub mirrors: usize,
     /// A count. More partitions are served, with a warning.
     pub partitions: usize,
+    /// A count. More connections are refused.
+    pub connections: usize,
 }
 
 impl Budgets {
@@ -59,6 +68,8 @@ impl Budgets {
             unread: scaled(32 * MIB, 16 * MIB),
             tls_sends: scaled(64 * MIB, 8 * MIB),
             requests: scaled(REQUEST_MEMORY_BYTES_MAX, 16 * MIB),
+            listings: scaled(128 * MIB, 8 * MIB),
+            shared_responses: scaled(64 * MIB, 4 * MIB),
             copied_records: scaled(COPIED_BYTES_MAX, BATCH_BYTES_MAX + 4 * MIB),
             // One large group lies on one shard, so it may take the shares of up to four.
             groups: (working_bytes / 8 * shards.min(4)).min(GROUPS_BYTES_MAX),
@@ -71,6 +82,7 @@ impl Budgets {
             remote_uploads: scaled(64 * MIB, 8 * MIB),
             mirrors: scaled(48 * MIB, BATCH_BYTES_MAX + 2 * MIB),
             partitions: working_bytes / WORKING_BYTES_PER_PARTITION,
+            connections: working_bytes / 2 / CONNECTION_BYTES,
         }
     }
 

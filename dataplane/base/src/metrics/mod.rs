@@ -195,7 +195,7 @@ impl Metrics {
         }
         let unauthenticated_closes = counters(
             "millrace_unauthenticated_connections_closed_total",
-            "Connections closed for lack of a valid login, by cause: timeout, evicted by newer ones, refused_request, or stale_metadata on this broker.",
+            "Connections closed for lack of a valid login, by cause: timeout, evicted after a stall while others waited, refused_request, or stale_metadata on this broker.",
             &["cause"],
         )?;
         for cause in ["timeout", "evicted", "refused_request", "stale_metadata"] {

@@ -85,6 +85,11 @@ impl<R> Outbox<R> {
         self.bytes.get() == 0
     }
 
+    /// What the requests and responses that wait keep of memory.
+    pub fn bytes(&self) -> usize {
+        self.bytes.get()
+    }
+
     pub fn has_room(&self) -> bool {
         !self.broken.get()
             && self.queue.borrow().len() < PENDING_RESPONSES_MAX
