@@ -110,7 +110,7 @@ pub(super) struct ServeArgs {
     )]
     #[arg(value_parser = parse::number(0..=u64::MAX))]
     log_entries_kept: u64,
-    /// Memory that sizes the Raft logs' caches and the budgets for groups and transactions, in MiB or with a unit [default: the cgroup's limit, or the host's memory]
+    /// Memory that sizes the Raft logs' caches and the budgets for groups and transactions, in MiB or with a unit [default and maximum: half of the cgroup's limit, or of the host's memory]
     #[arg(long, env = "MILLRACE_MEMORY", value_name = "SIZE")]
     #[arg(value_parser = parse::size(parse::MIB, 32..=MemoryLimit::MIB_MAX))]
     memory: Option<usize>,
@@ -146,6 +146,23 @@ pub(super) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The memory to size the budgets for. A controller whose budgets are all full needs twice that
+/// while it installs a snapshot, because it then holds the old state, the file and the new state.
+fn budget_mib(setting_mib: Option<usize>) -> Result<usize, String> {
+    let wanted_mib = MemoryLimit::resolve(setting_mib)?.mib;
+    let limit = MemoryLimit::resolve(None)?;
+    let budget_mib = wanted_mib.min(limit.mib / 2);
+    if setting_mib.is_some() && budget_mib < wanted_mib {
+        tracing::warn!(
+            wanted_mib,
+            budget_mib,
+            "--memory is lowered to half of {}, because snapshots need the other half",
+            limit.source
+        );
+    }
+    Ok(budget_mib)
+}
+
 impl ServeArgs {
     fn resolve(self) -> anyhow::Result<NodeConfig> {
         let peers = self.peers.unwrap_or_default();
@@ -177,10 +194,7 @@ impl ServeArgs {
             times: Times::derive(self.session_ms, self.election_ms, self.raft_heartbeat_ms),
             snapshot_log_bytes: self.snapshot_log_bytes,
             log_entries_kept: self.log_entries_kept,
-            memory_bytes: MemoryLimit::resolve(self.memory)
-                .map_err(anyhow::Error::msg)?
-                .mib
-                << 20,
+            memory_bytes: budget_mib(self.memory).map_err(anyhow::Error::msg)? << 20,
             offsets_retention: Duration::from_secs(60 * u64::from(self.offsets_retention_minutes)),
             leader_balance: (self.leader_balance_seconds > 0)
                 .then(|| Duration::from_secs(self.leader_balance_seconds.into())),
