@@ -1,11 +1,11 @@
 """Named listeners: their settings as Kafka users write them, and what a connection may do before it has logged in."""
 
 import contextlib
-import resource
 import signal
 import socket
 
 import pytest
+from bursts import raise_open_files_limit
 from secure import ADMIN, Closed, SecureCluster, password_of
 from test_configuration import BROKER, SECRET, error_of, run, write_private
 
@@ -122,11 +122,6 @@ def test_a_large_request_before_the_login_is_counted_and_logged_briefly(secured)
     assert closed_for(secured, "refused_request") == before + 1
     assert "too large" in secured.log() and "x" * 100 not in secured.log()
     assert "has no effect" not in secured.log()
-
-
-def raise_open_files_limit():
-    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
 
 
 def test_clients_that_connect_at_once_all_log_in(secured):

@@ -1,0 +1,116 @@
+"""A broker with little memory and many clients at once: logins, large responses, and what it refuses."""
+
+import contextlib
+import functools
+import hashlib
+import re
+import signal
+
+import bursts
+import pytest
+from launcher import wait_until
+from secure import ADMIN, Closed, SecureCluster, acl, password_of
+from test_listeners import LOGINS_MAX, closed_for
+
+MEMORY_MIB = 256
+PARTITIONS = 2000
+
+
+@pytest.fixture(scope="module")
+def crowded():
+    bursts.raise_open_files_limit()
+    listeners = {"OPEN": "PLAINTEXT", "CLIENT": "SASL_PLAINTEXT"}
+    with SecureCluster(listeners, authorizer=True, super_users="User:ANONYMOUS;User:admin", memory=f"{MEMORY_MIB}MiB") as cluster:
+        bursts.prepare(cluster, PARTITIONS)
+        yield cluster
+
+
+def wait_for_status(cluster, text):
+    wait_until(lambda: text in cluster.execute("controller", "status").stdout, f"`{text}` in the status", every=0.2)
+
+
+def controller_metric(cluster, sample):
+    return float(re.search(rf"^{re.escape(sample)} (\S+)$", cluster.http("controller", 1, "/metrics"), re.MULTILINE)[1])
+
+
+def test_logins_beyond_the_limit_wait_and_evict_none_that_advances(crowded, monkeypatch):
+    monkeypatch.setattr(hashlib, "pbkdf2_hmac", functools.cache(hashlib.pbkdf2_hmac))
+    broker = crowded.processes["broker", 1]
+    with contextlib.ExitStack() as stack:
+        broker.send_signal(signal.SIGSTOP)
+        try:
+            clients = [stack.enter_context(crowded.connect("CLIENT")) for _ in range(LOGINS_MAX + 20)]
+            for client in clients:
+                client.send("SaslHandshake", 1, mechanism="SCRAM-SHA-256")
+        finally:
+            broker.send_signal(signal.SIGCONT)
+        # The last one that fits goes first, so all before it are in the middle of their logins.
+        for client in [clients.pop(LOGINS_MAX - 1), *clients]:
+            assert client.receive("SaslHandshake", 1, 1)["error_code"] == 0
+            client.scram("sha256", ADMIN, password_of(ADMIN))
+    assert closed_for(crowded, "evicted") == 0
+
+
+def test_the_groups_of_one_deletion_share_flushes(crowded):
+    names = [f"obsolete-{number}" for number in range(200)]
+    proposals = functools.partial(controller_metric, crowded, 'millrace_raft_proposal_seconds_count{group="offsets"}')
+    with crowded.connect() as client:
+        for sent in [client.send("OffsetCommit", 8, **bursts.commit_fields(name, bursts.TOPIC, 1)) for name in names]:
+            client.receive("OffsetCommit", 8, sent)
+        before = proposals()
+        results = client.call("DeleteGroups", 2, groups_names=["unknown", *names])["results"]
+    assert [(it["group_id"], it["error_code"]) for it in results] == [("unknown", 69), *((name, 0) for name in names)]
+    assert 0 < proposals() - before < len(names) / 4
+
+
+def test_a_burst_of_metadata_requests_stays_within_the_memory(crowded):
+    bursts.burst(crowded, 600, bursts.large_requests(PARTITIONS), ["Metadata"])
+    assert crowded.resident_bytes(peak=True) < MEMORY_MIB << 20
+
+
+def test_a_burst_of_each_api_is_served_beside_a_producer(crowded):
+    bursts.burst(crowded, 20, bursts.large_requests(PARTITIONS))
+    assert crowded.resident_bytes(peak=True) < MEMORY_MIB << 20
+
+
+def test_shared_metadata_follows_the_user_the_listener_the_version_and_changes(crowded):
+    def described(client, version=12):
+        response = client.call("Metadata", version, topics=None)
+        assert response["brokers"][0]["port"] == client.socket.getpeername()[1]
+        return {it["name"]: len(it["partitions"]) for it in response["topics"]}
+
+    crowded.add_users("alice")
+    crowded.create_acls(acl("alice", "Describe", "Topic", "burst-1", prefixed=True))
+    with crowded.connect() as anonymous, crowded.connect("CLIENT", user=ADMIN) as admin, crowded.connect("CLIENT", user="alice") as alice:
+        everything = described(anonymous)
+        for version in (12, 1, 4, 12):
+            assert described(admin, version) == everything
+            assert described(alice, version) == {name: count for name, count in everything.items() if name.startswith("burst-1")}
+        grown = admin.call("CreatePartitions", 3, topics=[{"name": "burst-19", "count": 101, "assignments": None}], timeout_ms=30_000)
+        assert grown["results"][0]["error_code"] == 0
+        assert described(alice)["burst-19"] == 101
+
+
+def test_connections_beyond_the_memory_are_refused_and_shown(crowded):
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(crowded.connect()) for _ in range(1900)]
+        with pytest.raises(Closed):
+            clients[-1].call("ApiVersions", 0)
+        assert clients[0].produce(bursts.NEIGHBOUR, b"value")["error_code"] == 0
+    assert "the connection limit is reached; raise --memory" in crowded.log()
+    wait_for_status(crowded, "limit: broker 1 refused a connection")
+    wait_until(lambda: crowded.metric("millrace_connections_open") < 100, "the connections to close")
+
+
+def test_a_request_with_too_many_elements_is_logged_and_shown(crowded):
+    with crowded.connect() as client, pytest.raises(Closed):
+        client.call("DescribeProducers", 0, topics=[{"name": bursts.TOPIC, "partition_indexes": list(range(50_000))}])
+    assert "request is too large for the memory" in crowded.log()
+    wait_for_status(crowded, "limit: broker 1 refused a request")
+
+
+def test_a_controller_leaves_half_of_its_memory_to_snapshots(crowded):
+    report = crowded.execute("broker", "check").stdout
+    available_mib = int(re.search(r"memory +(\d+) MiB", report)[1])
+    offsets_bytes_max = controller_metric(crowded, 'millrace_controller_state_max{limit="memory for offsets"}')
+    assert offsets_bytes_max == (available_mib // 2 << 20) / 4
