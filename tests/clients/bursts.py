@@ -130,7 +130,8 @@ def burst(cluster: SecureCluster, connections: int, requests: Requests, only: li
     """An API that is not in `requests` is sent in its newest version, with default fields."""
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(cluster.connect()) for _ in range(connections)]
-        served = {protocol.api_name(it["api_key"]): (it["max_version"], {}) for it in clients[0].call("ApiVersions", 0)["api_keys"]}
+        advertised = clients[0].call("ApiVersions", 0)["api_keys"]
+        served: Requests = {protocol.api_name(it["api_key"]): (it["max_version"], {}) for it in advertised}
         for client in clients:
             client.socket.setblocking(False)
         waits = stack.enter_context(neighbour(cluster))

@@ -39,7 +39,7 @@ pub(super) async fn accept_tls<I: Io>(
     let accepting = Stream::accept(&shard.io, socket, tls, &shard.frame_memory, metrics);
     match bounded(clients, peer, permit, accepting).await.ok()? {
         Ok((stream, principal)) => {
-            permit.advance();
+            permit.advance(shard.io.now());
             // With SASL, a certificate only admits the connection.
             if let (Some(principal), None) = (principal, &peer.listener.sasl) {
                 peer.set_principal(principal);
@@ -153,11 +153,11 @@ async fn read_request<I: Io>(
         }
         frame => frame?.ok_or(ended)?,
     };
-    permit.advance();
     let started = Started {
         received: frames.received(),
         at: client.clients.shard.io.now(),
     };
+    permit.advance(started.at);
     match admits(client, &frame, started)? {
         true => dispatch::begin(client, frames, frame, started).await?,
         false => begin_raw(client, frames, frame, started).await?,
@@ -219,21 +219,19 @@ async fn bounded<I: Io, T>(
     permit: &LoginPermit,
     step: impl Future<Output = T>,
 ) -> Result<T, RequestError> {
-    let io = &clients.shard.io;
-    let limited = select::until(io, io.now().after_ms(LOGIN_MS_MAX), step);
+    let timed_out = async {
+        permit.timed_out(&clients.shard.io).await;
+        Err(("timeout", "the handshake or login took too long"))
+    };
     let evicted = async {
         permit.evicted().await;
-        None
-    };
-    let (cause, why) = match select::either(async { Some(limited.await) }, evicted).await {
-        Some(Some(output)) => return Ok(output),
-        Some(None) => ("timeout", "the handshake or login took too long"),
-        None => (
+        Err((
             "evicted",
             "the login stalled while other connections waited",
-        ),
+        ))
     };
-    Err(refuse(clients, peer, cause, why))
+    let outcome = select::either(async { Ok(step.await) }, select::either(timed_out, evicted));
+    (outcome.await).map_err(|(cause, why)| refuse(clients, peer, cause, why))
 }
 
 fn refuse<I: Io>(

@@ -6,7 +6,7 @@
 
 use crate::io::budget::ReleaseSignal;
 use crate::io::{Instant, Io};
-use crate::limits::{LOGIN_BACKLOG_MAX, LOGINS_MAX};
+use crate::limits::{LOGIN_BACKLOG_MAX, LOGIN_MS_MAX, LOGINS_MAX};
 use crate::task::event::Event;
 use crate::task::line::Line;
 use std::cell::{Cell, RefCell};
@@ -26,6 +26,8 @@ pub(super) struct LoginQueue {
 struct Login {
     /// Since when the peer owes its next message. `None` while the broker works on the last one.
     waiting_since: Cell<Option<Instant>>,
+    /// The sum of the earlier waits for the peer.
+    waited_nanos: Cell<u64>,
     /// Notified once.
     evicted: Event,
 }
@@ -86,8 +88,30 @@ impl LoginPermit {
     }
 
     /// The peer has completed a step. The login cannot be evicted until it waits for the peer again.
-    pub(super) fn advance(&self) {
+    pub(super) fn advance(&self, now: Instant) {
+        self.login.waited_nanos.set(self.waited_nanos(now));
         self.login.waiting_since.set(None);
+    }
+
+    /// Returns once the peer has taken another `LOGIN_MS_MAX`. Waits for a password check do not
+    /// count, or a broker that is behind would close the logins that it is about to finish.
+    pub(super) async fn timed_out<I: Io>(&self, io: &I) {
+        const PAUSE_MS_MIN: u64 = 10;
+        let before = self.waited_nanos(io.now());
+        loop {
+            let now = io.now();
+            let waited_ms = (self.waited_nanos(now) - before) / 1_000_000;
+            if waited_ms >= LOGIN_MS_MAX {
+                return;
+            }
+            let pause_ms = PAUSE_MS_MIN.max(LOGIN_MS_MAX - waited_ms);
+            io.sleep_until(now.after_ms(pause_ms)).await;
+        }
+    }
+
+    fn waited_nanos(&self, now: Instant) -> u64 {
+        let since = self.login.waiting_since.get();
+        self.login.waited_nanos.get() + now.nanos_since(since.unwrap_or(now))
     }
 
     pub(super) async fn evicted(&self) {
