@@ -5,16 +5,18 @@ use crate::connection::stream::Stream;
 use crate::handlers::{HandlerState, produce};
 use crate::io::{Charge, Instant, Io, MemoryBudget};
 use crate::limits::{
-    IDLE_LOOKS_MIN, LOGINS_MAX, PRODUCERS_ACTIVE_MS, REQUEST_BYTES_NOT_COUNTED,
-    SEND_BYTES_PER_TURN_MAX, SHORTAGE_DRAIN_SECONDS_MAX, SHORTAGE_STALL_TICKS_MAX,
+    IDLE_LOOKS_MIN, PRODUCERS_ACTIVE_MS, REQUEST_BYTES_NOT_COUNTED, SEND_BYTES_PER_TURN_MAX,
+    SHORTAGE_DRAIN_SECONDS_MAX, SHORTAGE_STALL_TICKS_MAX,
 };
 use crate::partition::routes::ShardId;
 use crate::request::context::Peer;
 use crate::request::memory::RequestMemory;
+use crate::server::login_queue::LoginQueue;
 use crate::server::pending::{Pending, PendingRequest};
+use crate::server::refusals::Refusals;
 use crate::shard::Shard;
-use crate::task::bounded::BoundedTasks;
 use crate::task::log_limit::LogLimit;
+use control_api::failures::FailureKind;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -35,6 +37,8 @@ const EVICTION_LOG_INTERVAL_MS: u64 = 10_000;
 pub struct Clients<I: Io> {
     pub shard: Rc<Shard<I>>,
     pub request_memory: RequestMemory,
+    pub(super) listing_memory: RequestMemory,
+    pub(super) refusals: Refusals,
     pub(super) state: HandlerState,
     pub(super) answered_produces: produce::Answered<I>,
     /// When a producer was answered last.
@@ -45,14 +49,16 @@ pub struct Clients<I: Io> {
     /// Slow senders disconnected so far, and when that is next logged.
     evictions: Cell<(u64, Instant)>,
     pub(super) failed_migrations: LogLimit,
-    /// TLS handshakes and first logins.
-    pub(super) logins: BoundedTasks,
+    client_logins: Rc<LoginQueue>,
+    inter_broker_logins: Rc<LoginQueue>,
     pub(super) failed_logins: LogLimit,
-    pub(super) large_requests: LogLimit,
+    large_requests: LogLimit,
     pub(super) unsupported_requests: LogLimit,
     pub(super) quota_disconnects: LogLimit,
     /// For requests that wait for a quota.
     pub(super) throttled_frames: MemoryBudget,
+    /// For appended Produce requests that wait for request memory.
+    pub(super) waiting_produces: MemoryBudget,
     /// Connections in a TLS handshake, which are not in `connections` yet.
     pub(super) handshakes: Cell<usize>,
     /// When this shard, if saturated, may give away its next connection.
@@ -63,23 +69,36 @@ impl<I: Io> Clients<I> {
     pub(super) fn new(shard: Rc<Shard<I>>, loads: Arc<[AtomicUsize]>) -> Rc<Self> {
         Rc::new(Clients {
             request_memory: RequestMemory::new(shard.budgets.requests),
-            state: HandlerState::new(shard.io.random_u64(), shard.budgets.shares),
+            listing_memory: RequestMemory::new(shard.budgets.listings),
+            refusals: Refusals::default(),
+            state: HandlerState::new(shard.io.random_u64(), &shard.budgets),
             answered_produces: produce::Answered::default(),
             large_requests: LogLimit::default(),
             unsupported_requests: LogLimit::default(),
             quota_disconnects: LogLimit::default(),
             throttled_frames: MemoryBudget::new(shard.budgets.large_frames / 4),
+            waiting_produces: MemoryBudget::new(shard.budgets.requests / 4),
             produced_at: Cell::new(None),
             connections: Registry::default(),
             loads,
             evictions: Cell::default(),
             failed_migrations: LogLimit::default(),
-            logins: BoundedTasks::new(LOGINS_MAX),
+            client_logins: LoginQueue::new(),
+            inter_broker_logins: LoginQueue::new(),
             failed_logins: LogLimit::default(),
             handshakes: Cell::new(0),
             next_relief: Cell::default(),
             shard,
         })
+    }
+
+    /// Replication does not wait behind the clients of other listeners.
+    pub(super) fn login_queue(&self, peer: &Peer) -> &Rc<LoginQueue> {
+        if peer.listener.name == self.shard.security.inter_broker.name {
+            &self.inter_broker_logins
+        } else {
+            &self.client_logins
+        }
     }
 
     /// How much of an answer of so many bytes is sent at a time, if not all.
@@ -98,6 +117,21 @@ impl<I: Io> Clients<I> {
             tracing::warn!(%client, %error, total = before + 1, "disconnected a slow client");
         }
         self.evictions.set((before + 1, next_log));
+        self.report_slow_client(client);
+    }
+
+    fn report_slow_client(&self, client: &Peer) {
+        let text = format_args!("{client} held memory that other clients waited for");
+        (self.refusals).report(&self.shard, FailureKind::SlowClient, text);
+    }
+
+    /// Reports a client that was disconnected for a request beyond a limit.
+    pub(super) fn refused_request(&self, client: &Peer, error: &dyn Display, reason: &str) {
+        if let Some(suppressed) = self.large_requests.allow(self.shard.io.now()) {
+            tracing::warn!(%client, %error, suppressed, "closed a connection whose {reason}");
+        }
+        let text = format_args!("{client}: {error}; the {reason}");
+        (self.refusals).report(&self.shard, FailureKind::RefusedRequest, text);
     }
 
     /// Makes the number of open connections visible to the accepting shard and the metrics.
@@ -212,6 +246,9 @@ impl<I: Io> Registry<I> {
                 "disconnected a client that is too slow to read its response while other fetches wait for memory"
             );
             io.shutdown(&hoarder.socket);
+            if let Some(client) = hoarder.client.upgrade() {
+                client.clients.report_slow_client(&client.peer);
+            }
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::connection::frame::{FrameError, FrameReader};
 use crate::connection::outbox::Outbox;
 use crate::connection::stream::Stream;
 use crate::handlers::produce::Traffic;
-use crate::io::{Gather, Instant, Io};
+use crate::io::{Gather, GatherPart, Instant, Io};
 use crate::limits::*;
 use crate::metrics::{ShardMetrics, Stage};
 use crate::partition::routes::ShardId;
@@ -23,6 +23,7 @@ use crate::request::context::Peer;
 use crate::request::error_count::counting;
 use crate::request::errors::RequestError;
 use crate::server::clients::{Client, Clients, KeptMemory, Move};
+use crate::server::login_queue::LoginPermit;
 use crate::server::pending::{PendingRequest, Started};
 use crate::server::{dispatch, login, migration, revocation, throttle};
 use crate::shard::Shard;
@@ -36,28 +37,43 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
-use wire::{ApiKey, EncodeError};
+use wire::{ApiKey, DecodeError, EncodeError};
 
 /// Serves a connection that was just accepted.
 pub(super) fn begin<I: Io>(clients: &Rc<Clients<I>>, socket: I::Socket, peer: Peer) {
     let Some(tls) = peer.listener.tls.clone() else {
-        return start(clients, Stream::plain(socket), peer, Traffic::default());
+        return start(
+            clients,
+            Stream::plain(socket),
+            peer,
+            Traffic::default(),
+            None,
+        );
     };
     clients.handshakes.set(clients.handshakes.get() + 1);
     clients.show_count();
     let own = clients.clone();
     clients.shard.io.spawn(async move {
-        let stream = login::accept_tls(&own, socket, &peer, &tls).await;
+        let permit = own.login_queue(&peer).enter(&own.shard.io, &socket).await;
+        // Boxed, so that a connection in the queue does not carry it.
+        let stream = boxed(|| login::accept_tls(&own, socket, &peer, &tls, &permit)).await;
         own.handshakes.set(own.handshakes.get() - 1);
         if let Some(stream) = stream {
-            start(&own, stream, peer, Traffic::default());
+            let permit = peer.needs_login().then_some(permit);
+            start(&own, stream, peer, Traffic::default(), permit);
         }
         own.show_count();
     });
 }
 
 /// Starts the two tasks of a connection.
-fn start<I: Io>(clients: &Rc<Clients<I>>, stream: Stream<I>, peer: Peer, traffic: Traffic) {
+fn start<I: Io>(
+    clients: &Rc<Clients<I>>,
+    stream: Stream<I>,
+    peer: Peer,
+    traffic: Traffic,
+    permit: Option<LoginPermit>,
+) {
     if clients.connections.count() >= CONNECTIONS_MAX {
         tracing::warn!(
             limit = CONNECTIONS_MAX,
@@ -76,7 +92,7 @@ fn start<I: Io>(clients: &Rc<Clients<I>>, stream: Stream<I>, peer: Peer, traffic
         moves_to: Cell::new(None),
     });
     let (id, kept) = clients.connections.add(&client, io.now());
-    io.spawn(read(client.clone()));
+    io.spawn(read(client.clone(), permit));
     io.spawn(write(client, kept, id));
     clients.show_count();
 }
@@ -118,15 +134,15 @@ pub(super) fn take_over<I: Io>(
         traffic.hold(io.now().after_ms(MIGRATION_RELIEF_MS));
     }
     let stream = Stream::take_over(io, handoff, &clients.shard.frame_memory);
-    start(clients, stream, peer, traffic);
+    start(clients, stream, peer, traffic, None);
 }
 
-async fn read<I: Io>(client: Rc<Client<I>>) {
+async fn read<I: Io>(client: Rc<Client<I>>, permit: Option<LoginPermit>) {
     let shard = &client.clients.shard;
     let (io, stream) = (shard.io.clone(), client.stream.clone());
     let mut frames = FrameReader::new(io, stream, shard.frame_memory.clone());
     let activity = client.peer.activity();
-    let ended = counting(activity, pin!(read_requests(&client, &mut frames))).await;
+    let ended = counting(activity, pin!(read_requests(&client, &mut frames, permit))).await;
     (client.clients.state.fetch_sessions.borrow_mut()).disconnect(&client.peer);
     match ended {
         Ok(()) => {}
@@ -141,13 +157,8 @@ async fn read<I: Io>(client: Rc<Client<I>>) {
         Err(RequestError::Frame(error @ FrameError::UnexpectedTls)) => {
             login::log(&client.clients, &client.peer, &error);
         }
-        Err(RequestError::Frame(FrameError::BadLength(wire::FrameError::TooLong {
-            length,
-            max,
-        }))) if max == shard.budgets.frame && length <= crate::limits::FRAME_BYTES_MAX => {
-            if let Some(suppressed) = client.clients.large_requests.allow(shard.io.now()) {
-                tracing::warn!(client = %client.peer, length, max, suppressed, "closed a connection whose request is too large for the memory; raise --memory or lower --shards");
-            }
+        Err(error) if let Some(reason) = exceeded_limit(shard, &error) => {
+            client.clients.refused_request(&client.peer, &error, reason);
         }
         Err(error @ (RequestError::UnsupportedVersion { .. } | RequestError::UnknownApi(_))) => {
             shard.metrics.families.unsupported_requests.inc();
@@ -160,6 +171,27 @@ async fn read<I: Io>(client: Rc<Client<I>>) {
     }
     client.outbox.finish();
     (client.clients.state.share_sessions).disconnect(shard, &client.peer);
+}
+
+/// Why the request was too large, if that is the error.
+fn exceeded_limit<I: Io>(shard: &Shard<I>, error: &RequestError) -> Option<&'static str> {
+    /// The length that four printable characters read as, at least.
+    const TEXT_LENGTH_MIN: usize = 0x2020_2020;
+    let more_memory_helps = match error {
+        RequestError::Frame(FrameError::BadLength(wire::FrameError::TooLong {
+            length, ..
+        })) if *length < TEXT_LENGTH_MIN => *length <= FRAME_BYTES_MAX,
+        RequestError::Malformed(DecodeError::ElementsLimited { .. }) => {
+            shard.budgets.request_elements() < REQUEST_ELEMENTS_MAX
+        }
+        RequestError::TooLarge(_) => false,
+        _ => return None,
+    };
+    Some(if more_memory_helps {
+        "request is too large for the memory; raise --memory or lower --shards"
+    } else {
+        "request is too large; the client must send smaller ones"
+    })
 }
 
 /// Another broker has connected, and wants a shard: its socket goes there. If that has very much to do, the other tries again.
@@ -187,13 +219,14 @@ pub(super) async fn hand_stream_on<I: Io>(
 async fn read_requests<I: Io>(
     client: &Client<I>,
     frames: &mut FrameReader<I>,
+    permit: Option<LoginPermit>,
 ) -> Result<(), RequestError> {
     let Client {
         clients, outbox, ..
     } = client;
     let io = &clients.shard.io;
     if !login::is_open(client) {
-        boxed(|| login::run(client, frames)).await?;
+        boxed(|| login::run(client, frames, permit)).await?;
     }
     // The metadata may have changed during the login, or while the connection moved between shards.
     if let Some(reason) = revocation::reason(&clients.shard, &client.peer) {
@@ -339,6 +372,10 @@ async fn send_answers<I: Io>(
     *message = returned;
     // An idle connection keeps nothing of its last answer's memory.
     message.clear();
+    let parts_bytes = message.parts.capacity() * size_of::<GatherPart>();
+    if message.inline.capacity().max(parts_bytes) > REQUEST_BYTES_NOT_COUNTED {
+        *message = Gather::default();
+    }
     (shard.io).release_after_sends(client.stream.socket(), &mut kept.borrow_mut());
     outbox.sent(answered.bytes);
     answered.observe_sent(shard.io.now());
