@@ -106,10 +106,10 @@ class Network:
         return ["nsenter", f"--net=/run/netns/{self.namespace(host)}", "--"]
 
     @contextlib.contextmanager
-    def entered(self):
-        """This thread, and those that it begins, are in the bridge's namespace."""
+    def entered(self, host=BRIDGE):
+        """This thread, and those that it begins, are in the namespace of a host, by default the bridge's."""
         before = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
-        inside = os.open(Path("/run/netns") / self.namespace(BRIDGE), os.O_RDONLY)
+        inside = os.open(Path("/run/netns") / self.namespace(host), os.O_RDONLY)
         try:
             enter(inside)
             yield

@@ -38,7 +38,7 @@ class IncidentCluster(HostedCluster):
         self.profile = conditions.profile
         self.wait_seconds_max = wait_seconds_max
         # Each shard has its own journal and reserve.
-        sizes = {"mebibytes": 2048 * self.profile.shards, "flush_seconds": self.profile.flush_ms / 1000}
+        sizes: dict[str, Any] = {"mebibytes": 2048 * self.profile.shards, "flush_seconds": self.profile.flush_ms / 1000}
         self.disks = {node: (StallingDisk if node in BROKERS else Disk)(folder / node, **sizes) for node in NODES}
         # Closing this ends the faults that last until the repair.
         self.faults = contextlib.ExitStack()
