@@ -77,11 +77,11 @@ services:
     command: [millrace-controller, serve, --id=3]
     volumes: ["controller-3:/var/lib/millrace", "secret:/var/lib/millrace-secret:ro"]
 
-  # Forms the cluster at the first `up`, and leaves an existing one as it is.
+  # Forms the cluster only at the first `up`, so that lost volumes do not become a new, empty cluster.
   init:
     <<: *common
-    command: [millrace-controller, quorum, init]
-    volumes: ["secret:/var/lib/millrace-secret:ro"]
+    command: [sh, -ec, "cd /var/lib/millrace-secret; test -e formed || millrace-controller quorum init; touch formed"]
+    volumes: ["secret:/var/lib/millrace-secret"]
     depends_on:
       controller-1: {condition: service_started}
       controller-2: {condition: service_started}

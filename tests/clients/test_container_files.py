@@ -139,7 +139,7 @@ def mib(size):
 def test_the_default_command_of_the_image(engine):
     instructions = dict(re.findall(r"^([A-Z]+) (.*)", (FILES / "Containerfile").read_text(), re.MULTILINE))
     assert instructions["USER"] == f"{USER}:{USER}"
-    box = engine.create(["dev"], {}, {instructions["VOLUME"]: engine.volume("data")})
+    box = engine.create(["dev"], dict([instructions["ENV"].split("=")]), {instructions["VOLUME"]: engine.volume("data")})
     process = engine.start(box, ["env", f"--chdir={instructions['WORKDIR']}", *json.loads(instructions["CMD"])])
     wait_for(box, process, ["curl", "-f", "http://127.0.0.1:10092/readyz"])
     produce(box)
@@ -190,6 +190,10 @@ def test_the_compose_file_with_one_broker_under_the_seccomp_profile(engine, tmp_
     assert [re.search(r'millrace_io_backend_shards\{backend="(\w+)"', pages[name])[1] for name in brokers] == ["epoll", "epoll", "uring"]
     stop(processes["broker-3"])
     stop(processes["controller-3"])
+
+    # After the first `up`, `init` asks no controller to form a cluster.
+    without_controllers = with_variables(boxes["init"], MILLRACE_CONTROLLERS="127.0.0.1:1")
+    without_controllers.output(*services["init"]["command"])
 
 
 class Pod:
