@@ -30,7 +30,7 @@ def missing() -> str | None:
     """Why this host cannot make such disks, or None."""
     if not os.access("/dev/loop-control", os.W_OK):
         return "needs root and loop devices"
-    return prerequisites.missing("mkfs.ext4", "mount")
+    return prerequisites.missing("losetup", "mkfs.ext4", "mount")
 
 
 def detach(path: Path) -> None:
@@ -100,7 +100,13 @@ class Disk:
     def mount(self) -> None:
         # By default, ext4 flushes the device twice for each commit of its journal.
         one_flush = ",journal_async_commit,data=writeback" if self.flush_seconds else ""
-        do("mount", "-o", f"loop,noinit_itable{one_flush}", self.device, self.path)
+        # `mount -o loop` would reuse the old device, whose failed file system another mount namespace may still hold.
+        loop = do("losetup", "--find", "--show", self.device).strip()
+        try:
+            do("mount", "-o", f"noinit_itable{one_flush}", loop, self.path)
+        finally:
+            # This takes effect with the unmount.
+            do("losetup", "--detach", loop)
 
     def control(self, request: int, argument: int = 0) -> None:
         descriptor = os.open(self.path, os.O_RDONLY)

@@ -39,6 +39,7 @@ def missing():
 def do(*command, **options):
     done = subprocess.run(list(map(str, command)), capture_output=True, text=True, check=False, **options)
     assert done.returncode == 0, f"{' '.join(map(str, command))} failed: {done.stderr.strip()}"
+    return done.stdout
 
 
 class Network:

@@ -112,6 +112,8 @@ class IncidentCluster(HostedCluster):
 
     def create_topics(self, names: list[str], assignment: list[list[int]]) -> None:
         client = self.connect()
+        # librdkafka then closes its bootstrap connections, which would fail a request on one of them.
+        client.list_topics(timeout=self.wait_seconds_max)
         topics = [admin.NewTopic(it, len(assignment), replica_assignment=assignment, config={"min.insync.replicas": "2"}) for it in names]
         for created in client.create_topics(topics).values():
             created.result()

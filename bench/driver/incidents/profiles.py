@@ -41,4 +41,5 @@ PROFILES = {
     "dead-dns": Profile(dns="dead", shards=16),
     "memory-256mib": Profile(memory_mib=256),
     "stalled-log": Profile(stalls_logs=True),
+    "combined": Profile(round_trip_ms=70, loss_percent=0.5, dns="dead", shards=4, stalls_logs=True),
 }
