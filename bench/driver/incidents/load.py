@@ -2,6 +2,7 @@
 
 import contextlib
 import time
+from collections.abc import Sequence
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from launcher import wait_until
@@ -27,11 +28,11 @@ END_KEY = "end"
 
 
 class Load:
-    def __init__(self, cluster: IncidentCluster, topic: str, partitions: int, acks: str) -> None:
+    def __init__(self, cluster: IncidentCluster, topic: str, partitions: int, acks: str, overrides: Sequence[str] = ()) -> None:
         self.bootstrap = cluster.bootstrap
         self.topic = topic
         self.partitions = partitions
-        self.client = Client(topic, self.bootstrap, cluster.data, RECORDS_PER_SECOND, settings=[*SETTINGS, f"acks={acks}"])
+        self.client = Client(topic, self.bootstrap, cluster.data, RECORDS_PER_SECOND, settings=[*SETTINGS, f"acks={acks}", *overrides])
         self.client.tell(topic, partitions)
 
     def close(self) -> None:

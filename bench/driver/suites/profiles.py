@@ -23,6 +23,8 @@ from driver.rounds import Run
 from driver.suites.incidents import RUN_ERRORS, Incidents
 
 CHECK = "check"
+# The incidents' client would add up to half of the target for resuming writes.
+QUICK_CLIENT = ["topic.metadata.refresh.interval.ms=200", "retry.backoff.max.ms=200", "reconnect.backoff.max.ms=200"]
 # Each returns the nodes to kill, given the number of the active controller.
 KILLS = {
     "broker": lambda active: [f"broker-{active % len(NUMBERS) + 1}"],
@@ -95,7 +97,7 @@ class Profiles(Incidents):
         before = disruptions(cluster)
         cluster.conditions.degrade()
         run |= requests.measure(self.options.samples)
-        with contextlib.closing(Load(cluster, "load", len(EVEN_LEADERS), "all")) as load:
+        with contextlib.closing(Load(cluster, "load", len(EVEN_LEADERS), "all", QUICK_CLIENT)) as load:
             wait_until(load.is_served, "the first writes", self.options.wait_seconds, 0.2)
             time.sleep(self.options.quiet_seconds)
             if profile.idle_seconds:
