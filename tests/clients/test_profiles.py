@@ -103,3 +103,8 @@ def check(out, *profiles):
 @needs_root
 def test_a_cluster_with_only_ipv6_survives_the_loss_of_a_site(tmp_path):
     check(tmp_path, "ipv6-only")
+
+
+@needs_root
+def test_a_distant_cluster_without_dns_or_log_readers_survives_the_loss_of_a_site(tmp_path):
+    check(tmp_path, "combined")
