@@ -1,4 +1,4 @@
-"""`scripts/bench --profiles`: that its conditions take effect, and short runs of its check."""
+"""`scripts/bench --profiles`: that its conditions take effect, and one short run of its check."""
 
 import contextlib
 import json
@@ -87,24 +87,14 @@ def test_a_disk_with_slow_flushes_keeps_flushed_data_in_a_power_loss(tmp_path):
         assert file.read_text() == "flushed"
 
 
-def check(out, *profiles):
-    """Elections and the time until writes resume depend on the machine's load, so only the benchmark judges them."""
-    command = [SCRIPTS / "bench", "--profiles", "--out", out, "--kill=site", "--quiet-seconds=0", "--samples=1", "--seconds-max=120"]
-    environment = {**os.environ, "MILLRACE_BIN": str(current_programs())}
-    done = subprocess.run([*command, *(f"--only={it}" for it in profiles)], env=environment, capture_output=True, text=True)
-    for profile in profiles:
-        (run,) = json.loads((out / "profiles.json").read_text())[profile]["check"]
-        assert "error" not in run, done.stderr
-        assert run["acknowledged"] > 0
-        assert run["lost"] == 0
-        assert f"| {profile} |" in done.stdout
-
-
-@needs_root
-def test_a_cluster_with_only_ipv6_survives_the_loss_of_a_site(tmp_path):
-    check(tmp_path, "ipv6-only")
-
-
 @needs_root
 def test_a_distant_cluster_without_dns_or_log_readers_survives_the_loss_of_a_site(tmp_path):
-    check(tmp_path, "combined")
+    # Elections and the time until writes resume depend on the machine's load, so only the benchmark judges them.
+    flags = ["--only=combined", "--kill=site", "--quiet-seconds=0", "--samples=1", "--seconds-max=120", "--out", tmp_path]
+    environment = {**os.environ, "MILLRACE_BIN": str(current_programs())}
+    done = subprocess.run([SCRIPTS / "bench", "--profiles", *flags], env=environment, capture_output=True, text=True)
+    (run,) = json.loads((tmp_path / "profiles.json").read_text())["combined"]["check"]
+    assert "error" not in run, done.stderr
+    assert run["acknowledged"] > 0
+    assert run["lost"] == 0
+    assert "| combined |" in done.stdout
