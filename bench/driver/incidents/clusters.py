@@ -38,7 +38,7 @@ class IncidentCluster(HostedCluster):
         self.profile = conditions.profile
         self.wait_seconds_max = wait_seconds_max
         # Each shard has its own journal and reserve.
-        sizes = {"mebibytes": 2048 * self.profile.shards, "flush_seconds": self.profile.flush_ms / 1000}
+        sizes: dict[str, Any] = {"mebibytes": 2048 * self.profile.shards, "flush_seconds": self.profile.flush_ms / 1000}
         self.disks = {node: (StallingDisk if node in BROKERS else Disk)(folder / node, **sizes) for node in NODES}
         # Closing this ends the faults that last until the repair.
         self.faults = contextlib.ExitStack()
@@ -112,6 +112,8 @@ class IncidentCluster(HostedCluster):
 
     def create_topics(self, names: list[str], assignment: list[list[int]]) -> None:
         client = self.connect()
+        # librdkafka then closes its bootstrap connections, which would fail a request on one of them.
+        client.list_topics(timeout=self.wait_seconds_max)
         topics = [admin.NewTopic(it, len(assignment), replica_assignment=assignment, config={"min.insync.replicas": "2"}) for it in names]
         for created in client.create_topics(topics).values():
             created.result()
