@@ -14,7 +14,6 @@ use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 use object_store::{ClientConfigKey, ObjectStore, RetryConfig, StaticCredentialProvider};
-use tokio::sync::watch;
 
 use super::client::{UploadOptions, convert};
 use super::keys::KeysFile;
@@ -23,7 +22,6 @@ use super::transport::Connector;
 /// Short, because the callers retry too, and report a failure only when they see it.
 const RETRIES_MAX: usize = 3;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
-const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bucket {
@@ -88,39 +86,8 @@ impl Bucket {
         Ok(Arc::new(PrefixStore::new(client, prefix)))
     }
 
-    /// Publishes a new client whenever the keys file holds other keys. After an error the previous
-    /// keys stay in use.
-    pub(super) async fn follow_keys_file(
-        mut self,
-        options: UploadOptions,
-        clients: watch::Sender<Arc<dyn ObjectStore>>,
-    ) {
-        let mut last_error = None;
-        loop {
-            tokio::time::sleep(RELOAD_INTERVAL).await;
-            let (current, options) = (self.clone(), options.clone());
-            let reloading = tokio::task::spawn_blocking(move || current.reload(&options));
-            match reloading.await.unwrap_or_else(|it| Err(it.into())) {
-                Ok(None) => last_error = None,
-                Ok(Some((bucket, client))) => {
-                    self = bucket;
-                    last_error = None;
-                    clients.send_replace(client);
-                    tracing::info!("reloaded the object store's keys file");
-                }
-                Err(error) => {
-                    let error = error.to_string();
-                    if last_error.as_ref() != Some(&error) {
-                        tracing::warn!(%error, "cannot reload the object store's keys file; still using the previous keys");
-                    }
-                    last_error = Some(error);
-                }
-            }
-        }
-    }
-
     /// `None` if the keys are the same.
-    fn reload(
+    pub(super) fn reload(
         mut self,
         options: &UploadOptions,
     ) -> io::Result<Option<(Bucket, Arc<dyn ObjectStore>)>> {

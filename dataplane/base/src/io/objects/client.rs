@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
@@ -38,6 +39,7 @@ const INVALID_RANGES: [&str; 2] = ["Requested range was invalid", "416 Range Not
 /// From S3 and Google Cloud Storage, and from Azure.
 const MISSING_BUCKETS: [&str; 2] = ["<Code>NoSuchBucket<", "<Code>ContainerNotFound<"];
 const ERROR_CHARS_MAX: usize = 500;
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreConfig {
@@ -158,7 +160,7 @@ impl StoreClient {
         if let StoreConfig::Bucket(bucket) = config
             && bucket.keys.is_some()
         {
-            runtime.spawn(bucket.clone().follow_keys_file(options.clone(), clients));
+            runtime.spawn(follow_keys_file(bucket.clone(), options.clone(), clients));
         }
         Ok(StoreClient {
             store: CurrentClient(current),
@@ -211,6 +213,37 @@ impl StoreClient {
         }
         let stopped = |_| Err(Cause::Unavailable.error("the store's client has stopped"));
         Box::pin(async move { receiver.await.unwrap_or_else(stopped) })
+    }
+}
+
+/// Publishes a new client whenever the keys file holds other keys. After an error the previous
+/// keys stay in use.
+async fn follow_keys_file(
+    mut bucket: Bucket,
+    options: UploadOptions,
+    clients: watch::Sender<Arc<dyn object_store::ObjectStore>>,
+) {
+    let mut last_error = None;
+    loop {
+        tokio::time::sleep(RELOAD_INTERVAL).await;
+        let (current, options) = (bucket.clone(), options.clone());
+        let reloading = tokio::task::spawn_blocking(move || current.reload(&options));
+        match reloading.await.unwrap_or_else(|it| Err(it.into())) {
+            Ok(None) => last_error = None,
+            Ok(Some((reloaded, client))) => {
+                bucket = reloaded;
+                last_error = None;
+                clients.send_replace(client);
+                tracing::info!("reloaded the object store's keys file");
+            }
+            Err(error) => {
+                let error = error.to_string();
+                if last_error.as_ref() != Some(&error) {
+                    tracing::warn!(%error, "cannot reload the object store's keys file; still using the previous keys");
+                }
+                last_error = Some(error);
+            }
+        }
     }
 }
 
