@@ -28,18 +28,20 @@ def test_the_manifests_are_up_to_date():
     text = chart.template("job: {helmHook: false}", kubernetes="1.31.0")
     for name, document in re.findall(r"^# Source: millrace/templates/(\w+)\.yaml\n(.*?)(?=^---$|\Z)", text, re.MULTILINE | re.DOTALL):
         generated[f"{name}.yml"] = generated.get(f"{name}.yml", HEADER) + f"---\n{document.strip()}\n"
+    # Each `kubectl apply` would run this job again, and turn lost volumes into a new, empty cluster.
+    del generated["init.yml"]
     if os.environ.get("MILLRACE_WRITE_DOCS") == "1":
         for name, content in generated.items():
             (MANIFESTS / name).write_text(content)
     found = {file.name: file.read_text() for file in MANIFESTS.glob("*.yml") if file.name != "kustomization.yml"}
     assert found == generated, "run this test with MILLRACE_WRITE_DOCS=1 to rewrite the manifests"
-    assert chart.manifests() == chart.parse(text)
+    assert chart.manifests() == chart.parse("".join(generated.values()))
 
 
 def test_names_and_selectors_are_those_of_installed_clusters():
     objects = chart.manifests()
     servers = {(kind, f"millrace-{it}") for kind in ("Service", "PodDisruptionBudget", "StatefulSet") for it in ("broker", "controller")}
-    assert set(objects) == servers | {("Service", "millrace"), ("Job", "millrace-init"), ("Job", "millrace-defaults")}
+    assert set(objects) == servers | {("Service", "millrace"), ("Job", "millrace-defaults")}
     for component in ("broker", "controller"):
         spec = objects["StatefulSet", f"millrace-{component}"]["spec"]
         assert spec["selector"] == {"matchLabels": {"app.kubernetes.io/name": "millrace", "app.kubernetes.io/component": component}}
@@ -137,6 +139,9 @@ def test_conflicting_values_are_refused(values):
         ("store: s3://b, keysSecretName: k, endpoint: 's3.test:9000'", "", ["endpoint must be"]),
         ("store: s3://b, keysSecretName: k, serviceAccount: {name: a}", "", ["only with tieredStorage.instanceCredentials"]),
         ("store: s3://b, instanceCredentials: true, serviceAccount: {name: a, annotations: {a: b}}", "", ["needs create: true"]),
+        ("store: az://account, keysSecretName: k", "", ["store must be s3://BUCKET"]),
+        ("store: az://account/b, keysSecretName: k, region: r", "", ["region is set, but"]),
+        ("store: gs://b", "", ["needs tieredStorage.keysSecretName or"]),
         ("store: s3://b, keysSecretName: k", "config: {tiered_region: r}", ["brokers.config cannot have tiered_region"]),
         ("deleteDelay: 1h, region: r, instanceCredentials: true", "", ["deleteDelay is", "region is", "instanceCredentials is"]),
         ("store: /objects, keysSecretName: k", "extraVolumeMounts: [{mountPath: /objects}]", ["keysSecretName is set, but"]),

@@ -264,7 +264,11 @@ def install(engine, objects, secrets, release="millrace"):
         for index in range(spec["replicas"]):
             pods.append(Pod(engine, workload, spec["ordinals"]["start"] + index, sources))
             pods[-1].start()
-    run_job(engine, objects["Job", f"{release}-init"], sources)
+    if ("Job", f"{release}-init") in objects:
+        run_job(engine, objects["Job", f"{release}-init"], sources)
+    else:
+        # The manual's step for the plain manifests.
+        next(pod for pod in pods if pod.name == f"{release}-controller-1").box.output("millrace", "quorum", "init")
     for pod in pods:
         pod.wait_for_probes()
     run_job(engine, objects["Job", f"{release}-defaults"], sources)

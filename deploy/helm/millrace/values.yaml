@@ -152,13 +152,14 @@ acls:
 
 # The object store for tiered topics. A change restarts the brokers one at a time.
 tieredStorage:
-  # s3://BUCKET[/PREFIX], or a directory on a volume that all brokers share through brokers.extraVolumeMounts. Empty for no store.
+  # s3://BUCKET, gs://BUCKET or az://ACCOUNT/CONTAINER, each with an optional /PREFIX.
+  # Or a directory on a volume that all brokers share through brokers.extraVolumeMounts. Empty for no store.
   store: ""
   # The URL of an S3-compatible server. Empty for AWS.
   endpoint: ""
   # Empty for us-east-1, or with instanceCredentials for the pod's AWS_REGION.
   region: ""
-  # An existing Secret whose key `credentials` has the lines aws_access_key_id= and aws_secret_access_key=. Brokers read it at the start.
+  # An existing Secret whose key `credentials` has the keys file, for S3 with the lines aws_access_key_id= and aws_secret_access_key=.
   keysSecretName: ""
   # Instead of the Secret, use IRSA, EKS Pod Identity or the node's role.
   instanceCredentials: false
