@@ -2,18 +2,18 @@
 
 import contextlib
 import functools
-import hashlib
 import re
 import signal
 
 import bursts
 import pytest
 from launcher import wait_until
-from secure import ADMIN, Closed, SecureCluster, acl, password_of
+from secure import ADMIN, Closed, SecureCluster, acl
 from test_listeners import LOGINS_MAX, closed_for
 
 MEMORY_MIB = 256
 PARTITIONS = 2000
+SASL_AUTHENTICATION_FAILED = 58
 
 
 @pytest.fixture(scope="module")
@@ -33,22 +33,24 @@ def controller_metric(cluster, sample):
     return float(re.search(rf"^{re.escape(sample)} (\S+)$", cluster.http("controller", 1, "/metrics"), re.MULTILINE)[1])
 
 
-def test_logins_beyond_the_limit_wait_and_evict_none_that_advances(crowded, monkeypatch):
-    monkeypatch.setattr(hashlib, "pbkdf2_hmac", functools.cache(hashlib.pbkdf2_hmac))
-    broker = crowded.processes["broker", 1]
-    with contextlib.ExitStack() as stack:
+def test_logins_beyond_the_limit_wait_and_evict_none_that_has_not_stalled():
+    """The delay after a failed login makes each last, without a client that could be too slow on a busy machine."""
+    bursts.raise_open_files_limit()
+    cluster = SecureCluster({"CLIENT": "SASL_PLAINTEXT"}, connection_failed_authentication_delay_ms=3000)
+    with cluster, contextlib.ExitStack() as stack:
+        broker = cluster.processes["broker", 1]
         broker.send_signal(signal.SIGSTOP)
         try:
-            clients = [stack.enter_context(crowded.connect("CLIENT")) for _ in range(LOGINS_MAX + 20)]
+            clients = [stack.enter_context(cluster.connect()) for _ in range(LOGINS_MAX + 20)]
             for client in clients:
                 client.send("SaslHandshake", 1, mechanism="SCRAM-SHA-256")
+                client.send("SaslAuthenticate", 2, auth_bytes=b"malformed")
         finally:
             broker.send_signal(signal.SIGCONT)
-        # The last one that fits goes first, so all before it are in the middle of their logins.
-        for client in [clients.pop(LOGINS_MAX - 1), *clients]:
+        for client in clients:
             assert client.receive("SaslHandshake", 1, 1)["error_code"] == 0
-            client.scram("sha256", ADMIN, password_of(ADMIN))
-    assert closed_for(crowded, "evicted") == 0
+            assert client.receive("SaslAuthenticate", 2, 2)["error_code"] == SASL_AUTHENTICATION_FAILED
+        assert closed_for(cluster, "evicted") == 0
 
 
 def test_the_groups_of_one_deletion_share_flushes(crowded):
