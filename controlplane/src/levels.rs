@@ -18,6 +18,8 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const FOLLOW_LOOK: Duration = Duration::from_millis(200);
+/// How often the controllers of a new cluster are asked for their levels.
+const FIRST_LEVEL_ATTEMPTS: u32 = 3;
 
 /// Whether a controller may become a member while the cluster is where it is.
 pub(crate) fn check_joining(node: &Node, member: u64, theirs: Levels) -> Result<(), ControlError> {
@@ -31,12 +33,30 @@ pub(crate) fn check_joining(node: &Node, member: u64, theirs: Levels) -> Result<
     )))
 }
 
-/// The level that a new cluster starts at: the newest that all of its controllers support.
+/// The level that a new cluster starts at: the newest that its controllers support. One that stays
+/// silent does not count, because a lost packet must not leave the cluster without its features. If
+/// it is older, it exits with an error when it returns.
 pub(crate) async fn first(node: &Node) -> Level {
-    let supported = all_supported(node).await;
-    let newest = |levels: Option<Levels>| levels.map_or(Level::FIRST, |levels| levels.max);
-    let common = supported.into_values().map(newest).min();
-    common.unwrap_or(Level::FIRST)
+    newest_common(|| all_supported(node)).await
+}
+
+async fn newest_common<F>(mut ask: impl FnMut() -> F) -> Level
+where
+    F: Future<Output = BTreeMap<u64, Option<Levels>>>,
+{
+    let mut known = BTreeMap::new();
+    for _ in 0..FIRST_LEVEL_ATTEMPTS {
+        let supported = ask().await;
+        let members = supported.len();
+        let responses = supported.into_iter();
+        known.extend(responses.filter_map(|(member, levels)| Some((member, levels?.max))));
+        if known.len() >= members {
+            break;
+        }
+    }
+    known
+        .into_values()
+        .fold(Levels::supported().max, Level::min)
 }
 
 /// What each member of either group supports; `None` for one that does not answer.
@@ -77,5 +97,25 @@ pub(crate) async fn follow(node: Arc<Node>) {
                 .propose(&OffsetsCommand::RaiseFeatureLevel(level))
                 .await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_controller_is_asked_again_and_does_not_lower_the_first_level() {
+        let own = Levels::supported();
+        let older = Levels {
+            max: Level::HANDOVERS,
+            ..own
+        };
+        let responses = |other| BTreeMap::from([(1, Some(own)), (2, other)]);
+        let silent = newest_common(|| std::future::ready(responses(None)));
+        assert_eq!(silent.await, own.max);
+        let mut others = [None, Some(older)].into_iter();
+        let late = newest_common(|| std::future::ready(responses(others.next().unwrap())));
+        assert_eq!(late.await, older.max);
     }
 }
