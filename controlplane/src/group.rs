@@ -60,6 +60,7 @@ pub struct Group<M: Machine> {
     last_election: watch::Sender<Option<Instant>>,
     /// The term in which this node has given up leading, or 0.
     resigned_term: AtomicU64,
+    pre_voted_term: AtomicU64,
     peers: Peers,
     /// For the one snapshot that may be on its way here.
     pub installing: Semaphore,
@@ -189,6 +190,7 @@ impl<M: Machine> Group<M> {
             flushes,
             last_election: watch::Sender::new(None),
             resigned_term: AtomicU64::new(0),
+            pre_voted_term: AtomicU64::new(0),
             peers: config.peers.clone(),
             installing: Semaphore::new(1),
         })
@@ -295,7 +297,11 @@ impl<M: Machine> Group<M> {
         let is_alone = metrics.membership_config.voter_ids().count() == 1;
         let has_resigned = self.resigned_term.load(Ordering::Relaxed) == metrics.current_term;
         let acked = metrics.last_quorum_acked.as_ref();
-        let silence = acked.map_or(Duration::ZERO, |acked| acked.elapsed());
+        let since_election = || {
+            self.last_election()
+                .map_or(Duration::ZERO, |at| at.elapsed())
+        };
+        let silence = acked.map_or_else(since_election, |acked| acked.elapsed());
         // The first comparison spares each request the locks of the second.
         let is_heard = silence < QUORUM_SILENCE_MAX || silence < self.deadline(QUORUM_SILENCE_MAX);
         is_alone || is_heard && !has_resigned
@@ -325,6 +331,15 @@ impl<M: Machine> Group<M> {
     /// Delays this node's next election by the time that one takes.
     pub(crate) fn note_election(&self) {
         self.last_election.send_replace(Some(Instant::now()));
+    }
+
+    /// Gives the candidate time for its election, but only once for each term. One that cannot win
+    /// would otherwise keep this node from ever asking.
+    pub(crate) fn note_pre_vote(&self, term: u64) {
+        let is_first = self.pre_voted_term.fetch_max(term, Ordering::Relaxed) < term;
+        if is_first && self.metrics().state != ServerState::Leader {
+            self.note_election();
+        }
     }
 
     pub(crate) fn last_election(&self) -> Option<Instant> {

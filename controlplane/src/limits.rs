@@ -70,6 +70,8 @@ pub const QUORUM_TIME_MAX: Duration = Duration::from_millis(1_000);
 pub const PEER_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long writing one frame may take before the reader at the other end is given up.
 pub const WRITE_TIME_MAX: Duration = Duration::from_secs(5);
+/// The same for a reader that keeps reading. Its frame may hold one of the places for images.
+pub(crate) const SLOW_WRITE_TIME_MAX: Duration = Duration::from_secs(60);
 
 const _: () = assert!(
     BATCH_BYTES_SOFT_MAX + crate::command::COMMAND_BYTES_MAX + ENTRIES_PER_BATCH_MAX * 64

@@ -3,6 +3,7 @@
 //! openraft's own timers are off. Their timeouts cannot follow the network and the disks, and their
 //! tick would be most of an idle controller's work.
 
+use crate::config::MEMBERS_MAX;
 use crate::group::Group;
 use crate::node::Node;
 use crate::raft::TypeConfig;
@@ -16,10 +17,12 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, sleep_until};
 
 /// No member has this id.
 const NO_MEMBER: u64 = 0;
+/// A leader that was only paused regains its majority with fewer heartbeats than this.
+const FAILED_HEARTBEATS_MAX: u32 = 20;
 
 type Server = RaftServerMetrics<TypeConfig>;
 type Stopped = Result<Infallible, Fatal<TypeConfig>>;
@@ -67,8 +70,8 @@ async fn run_group<M: Machine>(group: &Group<M>, heartbeat: Duration, origin: In
     }
 }
 
-/// A member gets its next heartbeat only after its response to the last. So a leader that hears no
-/// majority also falls silent, and the others can elect.
+/// A leader without a majority falls silent now and then, for long enough that the members which
+/// still hear it can elect another.
 async fn send_heartbeats<M: Machine>(
     group: &Group<M>,
     server: &Server,
@@ -81,9 +84,21 @@ async fn send_heartbeats<M: Machine>(
     }
     let mut interval = interval_at(origin, heartbeat);
     interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut failed_heartbeats = 0;
     loop {
         interval.tick().await;
         group.raft.trigger().heartbeat().await?;
+        if group.leads_majority() {
+            failed_heartbeats = 0;
+            continue;
+        }
+        failed_heartbeats += 1;
+        if failed_heartbeats == FAILED_HEARTBEATS_MAX {
+            failed_heartbeats = 0;
+            let timeouts = group.timeouts(None);
+            let last_turn = timeouts.silence(MEMBERS_MAX as u32);
+            sleep(2 * (last_turn + timeouts.election_round(0))).await;
+        }
     }
 }
 

@@ -207,7 +207,7 @@ async fn requests(
             request => {
                 // A status has the whole image.
                 let _place = match request {
-                    Request::Status => node.images.acquire().await.ok(),
+                    Request::Status => Some(watch::image_place(node).await?),
                     _ => None,
                 };
                 if let Request::Heartbeat(beat) = &request {

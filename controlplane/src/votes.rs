@@ -34,7 +34,7 @@ pub(crate) async fn pre_vote<M: Machine>(
     let is_granted =
         !group.has_live_leader() && request.last_log_id >= last_log_id && request.vote >= vote;
     if is_granted {
-        group.note_election();
+        group.note_pre_vote(request.vote.leader_id.term);
     }
     Ok(VoteResponse::new(vote, last_log_id, is_granted))
 }

@@ -3,6 +3,7 @@
 //! Any node serves it, from what it has applied. A broker that reads too slowly is dropped and comes back for a snapshot.
 
 use crate::history::Next;
+use crate::limits::WRITE_TIME_MAX;
 use crate::node::Node;
 use crate::raft::network::ProvenConnection;
 use bytes::Bytes;
@@ -14,7 +15,8 @@ use control_api::image::MetadataImage;
 use control_api::message::MetadataUpdate;
 use std::io;
 use std::sync::Arc;
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::SemaphorePermit;
+use tokio::time::{Instant, timeout, timeout_at};
 use tracing::error;
 
 /// Runs until the connection ends. Index 0 asks for a snapshot first.
@@ -104,6 +106,13 @@ async fn replace(
     send_image(node, link, MetadataUpdate::Replacement).await
 }
 
+/// Waits until another image may be sent. It fails when the caller has probably given up, so that
+/// slow readers do not make connections pile up.
+pub(crate) async fn image_place(node: &Node) -> io::Result<SemaphorePermit<'_>> {
+    let place = timeout(WRITE_TIME_MAX, node.images.acquire()).await?;
+    place.map_err(io::Error::other)
+}
+
 /// Answers with the place that the image is at.
 async fn send_image(
     node: &Arc<Node>,
@@ -111,8 +120,7 @@ async fn send_image(
     update: fn(MetadataImage) -> MetadataUpdate,
 ) -> Result<Position, FrameError> {
     // Each may be as long as a frame, and as many as there are places.
-    let place = node.images.acquire().await;
-    let _place = place.expect("the semaphore is never closed");
+    let _place = image_place(node).await?;
     let node = node.clone();
     let encode = move || {
         let image = node.meta.shared.read(|state| state.image().clone());

@@ -4,7 +4,7 @@ use crate::clock::Server;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const SAMPLES_MAX: usize = 8;
 /// Longer samples count as this, so that every derived timeout has a bound.
@@ -12,7 +12,11 @@ pub const LATENCY_MAX: Duration = Duration::from_secs(1);
 
 /// The last few durations of an operation. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct Latency(Arc<Mutex<VecDeque<Duration>>>);
+pub struct Latency {
+    samples: Arc<Mutex<VecDeque<Duration>>>,
+    /// When the last operation of [`Latency::record_since`] ended.
+    last_end: Arc<Mutex<Option<Instant>>>,
+}
 
 /// The round trip between the active controller and another server.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +32,16 @@ impl Latency {
             samples.pop_front();
         }
         samples.push_back(sample.min(LATENCY_MAX));
+    }
+
+    /// Records an operation that ends now, unless it overlaps the last. One stall delays all that
+    /// are queued, and must count as one sample.
+    pub fn record_since(&self, began: Instant) {
+        let mut last_end = self.last_end.lock().unwrap_or_else(PoisonError::into_inner);
+        if last_end.is_none_or(|end| end <= began) {
+            let now = *last_end.insert(Instant::now());
+            self.record(now - began);
+        }
     }
 
     pub fn clear(&self) {
@@ -49,7 +63,7 @@ impl Latency {
     }
 
     fn samples(&self) -> MutexGuard<'_, VecDeque<Duration>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -61,6 +75,16 @@ pub fn micros(round_trip: Duration) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn operations_that_wait_for_the_same_stall_are_one_sample() {
+        let latency = Latency::default();
+        latency.record(Duration::ZERO);
+        let began = Instant::now() - Duration::from_millis(900);
+        (0..3).for_each(|_| latency.record_since(began));
+        assert_eq!(latency.high(), Duration::ZERO);
+        assert_eq!(latency.samples().len(), 2);
+    }
 
     #[test]
     fn estimates_ignore_one_outlier_follow_a_change_and_are_bounded() {

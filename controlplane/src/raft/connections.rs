@@ -131,7 +131,7 @@ impl Connections {
         times.max().unwrap_or_default()
     }
 
-    /// By member, of those that are connected.
+    /// By member, of those that have responded on the current connection.
     pub(crate) fn round_trips(&self) -> Vec<(u64, Duration)> {
         let connections = self.lock();
         let measured = connections.iter();
@@ -304,7 +304,7 @@ impl Worker {
 
     fn receive(&mut self, frame: Frame) -> Result<(), FrameError> {
         let call = self.sent.pop_front().ok_or(FrameError::Kind(frame.kind))?;
-        self.responses.record(call.at.elapsed());
+        self.responses.record_since(call.at.into_std());
         if let Some(reply) = call.reply {
             // The caller may have given up.
             let _ = reply.send(Ok(frame));

@@ -180,10 +180,9 @@ impl LogStore {
         let histogram = self.flush_seconds.clone();
         let flushes = self.flushes.clone();
         self.flusher.request(move |result| {
-            let elapsed = began.elapsed();
-            flushes.record(elapsed);
+            flushes.record_since(began);
             if let Some(histogram) = histogram {
-                histogram.observe(elapsed.as_secs_f64());
+                histogram.observe(began.elapsed().as_secs_f64());
             }
             done(result);
         })

@@ -11,7 +11,8 @@ use super::wire::{
 };
 use crate::identity::Identity;
 use crate::limits::{
-    PEER_FRAME_BYTES_MAX, PEER_TIME_MAX, SNAPSHOT_BYTES_MAX, SNAPSHOT_PART_BYTES, WRITE_TIME_MAX,
+    PEER_FRAME_BYTES_MAX, PEER_TIME_MAX, SLOW_WRITE_TIME_MAX, SNAPSHOT_BYTES_MAX,
+    SNAPSHOT_PART_BYTES, WRITE_TIME_MAX,
 };
 use bytes::Bytes;
 use control_api::codec::Format;
@@ -80,7 +81,9 @@ impl ProvenConnection {
 
     /// A whole frame. Gives up on a reader that does not read.
     pub(crate) async fn write(&mut self, frame: &[u8]) -> Result<(), FrameError> {
-        Ok(frame::send_unless_stalled(&mut self.writer, frame, WRITE_TIME_MAX).await?)
+        let writing = frame::send_unless_stalled(&mut self.writer, frame, WRITE_TIME_MAX);
+        let written = timeout(SLOW_WRITE_TIME_MAX, writing).await;
+        Ok(written.map_err(io::Error::from)??)
     }
 }
 
