@@ -344,6 +344,7 @@ fn end_on_signal(termination: Termination, control: Sender<ControlMessage>) -> a
             }
             // A second one means that the operator does not want to wait.
             termination.wait();
+            process_support::logging::flush();
             std::process::exit(1);
         });
     waiting.context("cannot start a thread")?;
