@@ -4,7 +4,8 @@ use crate::clock::Server;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use tokio::time::Instant;
 
 const SAMPLES_MAX: usize = 8;
 /// Longer samples count as this, so that every derived timeout has a bound.

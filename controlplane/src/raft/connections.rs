@@ -304,7 +304,7 @@ impl Worker {
 
     fn receive(&mut self, frame: Frame) -> Result<(), FrameError> {
         let call = self.sent.pop_front().ok_or(FrameError::Kind(frame.kind))?;
-        self.responses.record_since(call.at.into_std());
+        self.responses.record_since(call.at);
         if let Some(reply) = call.reply {
             // The caller may have given up.
             let _ = reply.send(Ok(frame));

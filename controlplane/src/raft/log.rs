@@ -176,7 +176,7 @@ impl LogStore {
 
     /// Calls `done` when everything written so far is on stable storage.
     fn after_flush(&self, done: impl FnOnce(io::Result<()>) + Send + 'static) -> io::Result<()> {
-        let began = std::time::Instant::now();
+        let began = tokio::time::Instant::now();
         let histogram = self.flush_seconds.clone();
         let flushes = self.flushes.clone();
         self.flusher.request(move |result| {

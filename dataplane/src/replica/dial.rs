@@ -104,7 +104,7 @@ impl Dialer {
             Ok(opened)
         };
         let connected = match self.addresses(io, target).await {
-            Ok(addresses) => race(io, &addresses, |address| attempt(address)).await,
+            Ok(addresses) => race(io, &addresses, attempt).await,
             Err(error) => Err(HandshakeError::Resolve(target.host.clone(), error)),
         };
         match connected {
