@@ -254,6 +254,17 @@ fn the_sections_of_tiered_storage_and_their_digest_never_change() {
 }
 
 #[test]
+fn a_stored_log_start_and_its_outcome_are_still_read() {
+    let (state, response) = log_start::state();
+    let bytes = codec::encode_at(Level::SAFE_DEFAULTS, &response);
+    assert_eq!(golden(log_start::RESPONSE, || bytes.clone()), bytes);
+    assert_eq!(codec::decode(&bytes), Ok(response));
+    let bytes = codec::encode_at(Level::SAFE_DEFAULTS, &state);
+    assert_eq!(golden(log_start::STATE, || bytes.clone()), bytes);
+    assert_eq!(codec::decode(&bytes), Ok(state));
+}
+
+#[test]
 fn the_changes_and_the_section_of_the_backup_are_still_read() {
     for (name, change) in backup::changes() {
         let command = MetaCommand::ChangeBackup(change);

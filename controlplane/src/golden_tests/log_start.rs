@@ -1,9 +1,9 @@
 //! Samples of the log starts that the controllers store for DeleteRecords (feature level 12).
 
+use super::recovery;
 use super::values::TOPIC;
-use super::{golden, recovery};
 use crate::command::MetaCommand;
-use control_api::codec;
+use crate::meta::MetaState;
 use control_api::ids::{LeaderEpoch, Position};
 use control_api::level::Level;
 use control_api::message::{Request, Response};
@@ -27,8 +27,8 @@ pub(super) fn command() -> MetaCommand {
     MetaCommand::CommitLogStarts(vec![START])
 }
 
-#[test]
-fn a_stored_log_start_and_its_outcome_are_still_read() {
+/// A state with a stored log start, and its response to a new leader.
+pub(super) fn state() -> (MetaState, Response) {
     let at = |index| Position { term: 3, index };
     let mut state = recovery::state();
     state.apply(
@@ -39,11 +39,5 @@ fn a_stored_log_start_and_its_outcome_are_still_read() {
     let (response, _) = state.apply(at(93), &recovery::command());
     let outcome = EpochOutcome::BegunWithLogStart(START.offset);
     assert_eq!(response, Response::EpochsBegun(vec![outcome]));
-
-    let bytes = codec::encode_at(Level::SAFE_DEFAULTS, &response);
-    assert_eq!(golden(RESPONSE, || bytes.clone()), bytes);
-    assert_eq!(codec::decode(&bytes), Ok(response));
-    let bytes = codec::encode_at(Level::SAFE_DEFAULTS, &state);
-    assert_eq!(golden(STATE, || bytes.clone()), bytes);
-    assert_eq!(codec::decode(&bytes), Ok(state));
+    (state, response)
 }
