@@ -2,6 +2,7 @@
 
 import os
 import signal
+from unittest import mock
 
 import pytest
 
@@ -14,7 +15,9 @@ REQUEST_TIMED_OUT = 7
 
 @pytest.fixture(scope="module")
 def cluster():
-    with running_cluster(controllers=1, brokers=3) as running:
+    # A paused broker then stays in the ISR. The controller must run, because it stores the log start.
+    long_sessions = mock.patch.dict(os.environ, MILLRACE_CONTROLLER_SESSION_MS="60s")
+    with long_sessions, running_cluster(controllers=1, brokers=3) as running:
         yield running
 
 
@@ -22,12 +25,9 @@ def test_a_slow_follower_delays_delete_records_only_for_its_partitions(cluster, 
     assert create(cluster, topic, [[1, 3], [1, 2]]) == 0
     for partition in range(2):
         assert produce(cluster, topic, batch([b"value"] * 5), partition=partition) == 0
-    # While the controller is paused, broker 3 cannot be removed from the ISR.
-    paused = [cluster.pid("controller"), cluster.pid("broker", 3)]
+    paused = cluster.pid("broker", 3)
+    os.kill(paused, signal.SIGSTOP)
     try:
-        for pid in paused:
-            os.kill(pid, signal.SIGSTOP)
         assert delete_records(cluster, topic, [2, 3], timeout_ms=2_000) == [(REQUEST_TIMED_OUT, -1), (0, 3)]
     finally:
-        for pid in reversed(paused):
-            os.kill(pid, signal.SIGCONT)
+        os.kill(paused, signal.SIGCONT)

@@ -303,6 +303,9 @@ def test_the_balancer(book):
     book.follow("Speed")
     wait_until(lambda: book.result("balancer")["manual_topics"] == [], "the topic to be included")
     assert "balancer on" in book.follow("The balancer")[0]
+    book.follow("Leaders near the producers")
+    wait_until(lambda: "eu-1a" in book.output("balancer"), "the balancer to name the rack that has no broker")
+    book.output("cluster", "config", "--unset", "balancer.leader.racks")
 
 
 def test_brokers(book):
