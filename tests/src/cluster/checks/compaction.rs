@@ -105,6 +105,9 @@ pub fn check_final(cluster: &Cluster, work: &Work) {
     make_everything_due(cluster, work, &places);
     let mut deadline = cluster.clients.now().after_ms(CLEANING_MS_MAX);
     let mut cleaned_at_deadline = sum_of_cleaned_offsets(cluster, &places);
+    // With several wrong clocks the cluster's time is uncertain by up to their spread. A tombstone
+    // is rightly kept that much longer after its first pass, so that time passes once more.
+    let mut uncertain_ms = work.records.clock_spread_ms();
     for place in &places {
         let replicas = cluster.partition(place).unwrap().replicas;
         for broker in &replicas {
@@ -112,11 +115,14 @@ pub fn check_final(cluster: &Cluster, work: &Work) {
                 // With the smallest offset map, a long log needs thousands of passes.
                 if cluster.clients.now() >= deadline {
                     let cleaned = sum_of_cleaned_offsets(cluster, &places);
-                    assert!(
-                        cleaned > cleaned_at_deadline,
-                        "not cleaned: {}",
-                        describe(cluster, place)
-                    );
+                    if cleaned <= cleaned_at_deadline {
+                        assert!(
+                            uncertain_ms > 0,
+                            "not cleaned: {}",
+                            describe(cluster, place)
+                        );
+                        (cluster.simulation).move_wall_clock(std::mem::take(&mut uncertain_ms));
+                    }
                     cleaned_at_deadline = cleaned;
                     deadline = deadline.after_ms(CLEANING_MS_MAX);
                 }
