@@ -38,12 +38,14 @@ fn a_promoted_copy_has_the_records_of_its_source_when_both_are_tiered() {
     assert!(counts.contains_key(&Effect::TieredCopyPromoted));
 }
 
-/// The copy is created by a broker whose clock is minutes ahead, and then falls behind.
+/// A clock is minutes ahead in each of these histories, and the copy falls behind. Each history
+/// checks the copy. There are several, because a change of timing can spare one the second copy.
 #[test]
 fn a_wrong_clock_does_not_hide_a_missed_tombstone() {
-    let kinds = Kinds::ALL.draw(6040).with(Kind::Backup);
-    let outcome = run_with(6040, LENGTH, 1, kinds.with(Kind::Compaction));
-    assert!(outcome.coverage.counts()[&Effect::MirroredTopicRecopied] > 0);
+    let outcomes =
+        [13, 37, 40].map(|seed| run_with(seed, LENGTH, 1, MIRROR.with(Kind::Compaction)));
+    let mut counts = outcomes.iter().map(|it| it.coverage.counts());
+    assert!(counts.any(|it| it.contains_key(&Effect::MirroredTopicRecopied)));
 }
 
 /// One broker of the source is cut off from its controllers while a topic is created.
