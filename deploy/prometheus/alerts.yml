@@ -198,6 +198,19 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is full, or will be within four hours."
           runbook: docs/troubleshooting.md#millracediskfillingup
+      - alert: MillraceMemoryPressure
+        expr: avg_over_time(millrace_memory_pressure[10m]) > 0.5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Broker {{ $labels.instance }} is short of memory, and delays or refuses clients."
+          runbook: docs/troubleshooting.md#millracememorypressure
+      - alert: MillraceLogLinesDropped
+        expr: increase(millrace_log_lines_dropped_total{kind!="info"}[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} drops {{ $labels.kind }} lines of its log."
+          runbook: docs/troubleshooting.md#millraceloglinesdropped
       - alert: MillraceFileDescriptorsLow
         expr: process_open_fds{job=~"millrace-.*"} / process_max_fds > 0.8
         for: 5m

@@ -297,6 +297,25 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceDiskFillingUp",cluster="bad"}', value: 1}]
+  - name: MillraceMemoryPressure
+    interval: 1m
+    input_series:
+      - {series: 'millrace_memory_pressure{cluster="bad",instance="1"}', values: 1x30}
+      - {series: 'millrace_memory_pressure{cluster="good",instance="2"}', values: 0x15 1 1 0x15}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceMemoryPressure",cluster="bad"}', value: 1}]
+  - name: MillraceLogLinesDropped
+    interval: 1m
+    input_series:
+      - {series: 'millrace_log_lines_dropped_total{cluster="bad",instance="1",kind="audit"}', values: 0+1x30}
+      - {series: 'millrace_log_lines_dropped_total{cluster="good",instance="2",kind="audit"}', values: 5x30}
+      - {series: 'millrace_log_lines_dropped_total{cluster="good",instance="2",kind="info"}', values: 0+1x30}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceLogLinesDropped",cluster="bad"}', value: 1}]
   - name: MillraceFileDescriptorsLow
     interval: 1m
     input_series:

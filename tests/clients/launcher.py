@@ -139,10 +139,12 @@ class Launcher:
     def wait_ready(self, kind: str = "broker", number: int = 1) -> None:
         wait_until(lambda: self.is_ready(kind, number), f"{kind} {number} to be ready")
 
-    def execute(self, program: str, *arguments: object, stdin: str = "", seconds: float = SECONDS_MAX) -> subprocess.CompletedProcess[str]:
+    def execute(
+        self, program: str, *arguments: object, stdin: str = "", seconds: float = SECONDS_MAX, prefix: Iterable[str] = ()
+    ) -> subprocess.CompletedProcess[str]:
         """Runs a command of `millrace-PROGRAM`, or of `millrace` if that is empty, against this cluster. It may fail."""
         secret = as_flags({"secret_file": self.secret_file}) if program == "controller" else []
-        command = [str(self.binary(f"millrace-{program}".rstrip("-"))), *map(str, arguments), *secret]
+        command = [*prefix, str(self.binary(f"millrace-{program}".rstrip("-"))), *map(str, arguments), *secret]
         environment = os.environ | {"MILLRACE_CONTROLLERS": ",".join(self.controller_addresses())}
         return subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=seconds, env=environment)
 

@@ -30,7 +30,10 @@ def test_writes_have_resumed_when_each_partition_has_acknowledged_a_later_record
     assert accounting.resumed_at([*acks, Ack(RecordId(1, ""), 11, 13)], 2, 10) == 13
 
 
-@pytest.mark.parametrize("fault", [{"lost": 1}, {"elections": 1}, {"fenced": 1}, {"site_resume_seconds": 2.1}, {"acks_all": {"lost": 1}}])
+@pytest.mark.parametrize(
+    "fault",
+    [{"lost": 1}, {"elections": 1}, {"fenced": 1}, {"false_alarms": ["down"]}, {"site_resume_seconds": 2.1}, {"acks_all": {"lost": 1}}],
+)
 def test_each_broken_promise_fails_a_run(fault):
     run = {"lost": 0, "elections": 0, "fenced": 0, "site_resume_seconds": 2, "resume_seconds_max": 2}
     assert faults_of(run) == []

@@ -30,7 +30,7 @@ class Profile(NamedTuple):
 PLAIN = Profile()
 PROFILES = {
     "plain": PLAIN,
-    **{f"link-{ms}ms": Profile(round_trip_ms=ms, loss_percent=0.5) for ms in (2, 20, 70, 150)},
+    **{f"link-{ms}ms": Profile(round_trip_ms=ms, loss_percent=0.5) for ms in (2, 20, 70, 150, 400)},
     "flush-200ms": Profile(flush_ms=200),
     "shards-32": Profile(shards=32),
     "ipv6-only": Profile(ipv6=True),

@@ -23,6 +23,7 @@ from driver.rounds import Run
 from driver.suites.incidents import RUN_ERRORS, Incidents
 
 CHECK = "check"
+STATUS_INTERVAL_SECONDS = 5
 # The incidents' client would add up to half of the target for resuming writes.
 QUICK_CLIENT = ["topic.metadata.refresh.interval.ms=200", "retry.backoff.max.ms=200", "reconnect.backoff.max.ms=200"]
 # Each returns the nodes to kill, given the number of the active controller.
@@ -99,7 +100,7 @@ class Profiles(Incidents):
         run |= requests.measure(self.options.samples)
         with contextlib.closing(Load(cluster, "load", len(EVEN_LEADERS), "all", QUICK_CLIENT)) as load:
             wait_until(load.is_served, "the first writes", self.options.wait_seconds, 0.2)
-            time.sleep(self.options.quiet_seconds)
+            run["false_alarms"] = self.watch(cluster)
             if profile.idle_seconds:
                 load.client.process.send_signal(SIGSTOP)
                 cluster.conditions.wait_for_firewall()
@@ -114,6 +115,19 @@ class Profiles(Incidents):
             run["acknowledged"] = len(load.acks())
             run["lost"] = accounting.lost(load.acks(), load.stored())
         requests.verify()
+
+    def watch(self, cluster: IncidentCluster) -> list[str]:
+        """Waits for the quiet time. Returns what `status` at one site and the brokers' probes have wrongly reported meanwhile."""
+        alarms = []
+        end = time.monotonic() + self.options.quiet_seconds
+        while time.monotonic() < end:
+            addresses = ",".join(cluster.listen_address("controller", number) for number in NUMBERS)
+            status = cluster.execute("controller", "status", f"--controllers={addresses}", prefix=cluster.network.on("broker-1"))
+            if status.returncode:
+                alarms.append(status.stdout + status.stderr)
+            alarms += [f"broker {it} is not in sync" for it in NUMBERS if cluster.http("broker", it, "/readyz/in-sync") is None]
+            time.sleep(max(0, min(STATUS_INTERVAL_SECONDS, end - time.monotonic())))
+        return alarms
 
     def kill(self, cluster: IncidentCluster, load: Load, kill: str) -> float:
         """Returns the seconds until every partition has acknowledged a record that was sent after the kill."""
@@ -176,6 +190,7 @@ def faults_of(run: Run) -> list[str]:
         run.get("unacknowledged") and "records were refused",
         run.get("elections") and "a healthy cluster had an election",
         run.get("fenced") and "a healthy cluster fenced a broker",
+        run.get("false_alarms") and "a healthy cluster was reported as unhealthy",
         late and f"writes resumed late after killing a {' or '.join(late)}",
         figures.get("recovered") is False and "writes did not resume",
     ]

@@ -126,6 +126,13 @@ impl HostMemory {
     }
 }
 
+/// This process's resident heap and shared memory. `None` if the kernel does not say.
+pub fn unreclaimable_bytes() -> Option<usize> {
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    let kibibytes = field(&status, "RssAnon:")? + field(&status, "RssShmem:")?;
+    usize::try_from(kibibytes << 10).ok()
+}
+
 fn field(text: &str, name: &str) -> Option<u64> {
     first_number(text.lines().find_map(|line| line.strip_prefix(name))?)
 }

@@ -9,7 +9,7 @@ use rustix::io::Errno;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::Duration;
@@ -21,6 +21,8 @@ const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// A flush gives up when the reader has taken no line for two seconds, or after five in all.
 const FLUSH_IDLE_POLLS_MAX: u32 = 400;
 const FLUSH_POLLS_MAX: u32 = 1_000;
+/// After two seconds a flush drops info lines, so that a slow reader still gets the last error.
+const FLUSH_PATIENT_POLLS_MAX: u32 = 400;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LineKind {
@@ -76,6 +78,7 @@ struct Shared {
     accepted_lines: AtomicU64,
     /// Accepted lines that were written, or whose write failed.
     finished_lines: AtomicU64,
+    drops_info: AtomicBool,
     report: Box<dyn Fn(Dropped) + Send + Sync>,
 }
 
@@ -98,6 +101,7 @@ impl OutputQueue {
             counters: Default::default(),
             accepted_lines: AtomicU64::new(0),
             finished_lines: AtomicU64::new(0),
+            drops_info: AtomicBool::new(false),
             report: Box::new(report),
         });
         let writer = Arc::clone(&shared);
@@ -126,15 +130,19 @@ impl OutputQueue {
         let accepted = self.shared.accepted_lines.load(Ordering::SeqCst);
         let mut finished = 0;
         let mut idle_polls = 0;
-        for _ in 0..FLUSH_POLLS_MAX {
+        for polls in 0..FLUSH_POLLS_MAX {
+            if polls == FLUSH_PATIENT_POLLS_MAX {
+                self.shared.drops_info.store(true, Ordering::Relaxed);
+            }
             let before = finished;
             finished = self.shared.finished_lines.load(Ordering::SeqCst);
             idle_polls = if finished > before { 0 } else { idle_polls + 1 };
             if finished >= accepted || idle_polls > FLUSH_IDLE_POLLS_MAX {
-                return;
+                break;
             }
             thread::sleep(FLUSH_POLL_INTERVAL);
         }
+        self.shared.drops_info.store(false, Ordering::Relaxed);
     }
 
     /// The lines that did not fit or could not be written, since the start.
@@ -172,7 +180,8 @@ impl Shared {
             let batch = Vec::from_iter([first].into_iter().chain(lines.try_iter()));
             let mut is_written = false;
             for Line { kind, text } in batch {
-                is_written = write_all(output, &text).is_ok();
+                let is_dropped = kind == LineKind::Info && self.drops_info.load(Ordering::Relaxed);
+                is_written = !is_dropped && write_all(output, &text).is_ok();
                 if !is_written {
                     self.count_drop(kind);
                 }
@@ -238,6 +247,26 @@ mod tests {
             assert!(text == line.repeat((FLOOD - info) as usize) + "audit\nerror\n");
             assert_eq!(reports.iter().map(|it| it.lines).sum::<u64>(), info);
         }
+    }
+
+    #[test]
+    fn a_flush_drops_info_lines_that_a_slow_reader_would_get_before_the_error() {
+        let (mut reader, writer) = io::pipe().unwrap();
+        let queue = OutputQueue::start(writer, drop).unwrap();
+        let line = format!("{}\n", "x".repeat(999));
+        (0..1_500).for_each(|_| queue.push(LineKind::Info, line.as_bytes()));
+        queue.push(LineKind::Error, b"error\n");
+        let flushing = thread::spawn(move || {
+            queue.flush();
+            queue.dropped(LineKind::Info)
+        });
+        // At this rate, all lines would take 15 s.
+        let mut page = [0; 4096];
+        while !flushing.is_finished() {
+            let _ = reader.read(&mut page).unwrap();
+            thread::sleep(Duration::from_millis(40));
+        }
+        assert!(flushing.join().unwrap() > 0);
     }
 
     #[test]

@@ -17,10 +17,12 @@ pub enum FailureKind {
     DeadLetters,
     /// A partition leader cannot fetch from a mirror's source.
     Mirror,
-    /// The broker is at its connection limit. This kind and the next two need feature level 12.
+    /// The broker is at its connection limit. This kind and the later ones need feature level 12.
     RefusedConnection,
     /// A request was beyond a limit on size.
     RefusedRequest,
     /// A client was disconnected because it held memory during a shortage.
     SlowClient,
+    /// The broker is close to its memory limit.
+    MemoryPressure,
 }

@@ -78,6 +78,7 @@ fn subject_of(ReportFailure { broker, kind, text }: &ReportFailure) -> (String, 
         FailureKind::RefusedConnection => format!("limit: broker {broker} refused a connection"),
         FailureKind::RefusedRequest => format!("limit: broker {broker} refused a request"),
         FailureKind::SlowClient => format!("limit: broker {broker} disconnected a slow client"),
+        FailureKind::MemoryPressure => format!("limit: broker {broker} was short of memory"),
     };
     (subject, text)
 }

@@ -127,7 +127,7 @@ async fn ready(State(pages): State<Pages>) -> (StatusCode, String) {
 /// Whether a rolling restart may stop the next broker.
 async fn in_sync(State(pages): State<Pages>) -> (StatusCode, String) {
     let link = pages.link.clone();
-    let is_stale = pages.lease.is_cut_off((pages.now)());
+    let is_stale = pages.lease.is_stale((pages.now)());
     let response = ready(State(pages)).await;
     match (response.0, link.catching_up()) {
         (StatusCode::OK, _) if is_stale => (

@@ -10,6 +10,7 @@ pub mod http;
 mod kept_tails;
 mod listeners;
 mod lock_guard;
+mod memory_watch;
 mod moved_fields;
 pub mod object_store;
 mod permissions;
@@ -199,7 +200,7 @@ pub fn run_with(mut config: BrokerConfig, uploads: &UploadOptions) -> anyhow::Re
     let started = start_shards(&config, uploads, &places, shards, &metrics);
     // Nobody has appended anything yet.
     let threads = started.inspect_err(|_| tails.iter().for_each(KeptTails::remove))?;
-    give_back_freed_memory()?;
+    memory_watch::start(&config.sizing, metrics.resources.memory_pressure.clone())?;
     tracing::info!(id = config.id, build = BUILD, listen = %config.security.registered().bind, listeners = config.security.described.get("listeners"), shards = config.sizing.shards, pinned = config.pins, memory_mib = config.sizing.memory.mib, tail_mib = config.sizing.tail_bytes >> 20, "broker started");
     let serve = async {
         let door = TokioDoor::open(controllers);
@@ -348,19 +349,6 @@ fn end_on_signal(termination: Termination, control: Sender<ControlMessage>) -> a
             std::process::exit(1);
         });
     waiting.context("cannot start a thread")?;
-    Ok(())
-}
-
-/// A burst of long requests would otherwise leave its memory with the process for good.
-fn give_back_freed_memory() -> anyhow::Result<()> {
-    let thread = thread::Builder::new().name("memory".to_owned());
-    let giving_back = thread.spawn(|| {
-        loop {
-            thread::sleep(FREED_MEMORY_KEPT);
-            ring::allocations::give_back_freed();
-        }
-    });
-    giving_back.context("cannot start a thread")?;
     Ok(())
 }
 

@@ -96,6 +96,12 @@ impl Sizing {
         })
     }
 
+    /// The memory in use at which the budgets are reduced. The rest is for sockets, and for what
+    /// the reduced budgets still grant.
+    pub(super) fn pressure_bytes(&self) -> usize {
+        usable_mib(self.memory.mib).max(self.memory.mib * 3 / 4) << 20
+    }
+
     /// The free space that the tail needs at least in its tmpfs.
     pub(super) fn tmpfs_mib_min(&self) -> usize {
         match self.is_tail_fixed {

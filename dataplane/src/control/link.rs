@@ -240,7 +240,7 @@ impl<D: Door> Link<D> {
                 self.door.spawn(link.store_in_turn(image));
             }
             Effect::LeaseUntil(end) => self.lease.set_end(end),
-            Effect::Confirmed(at) => self.lease.confirm(at),
+            Effect::Confirmed(at) => self.lease.confirm(at, self.door.now()),
             Effect::StopShards => self.door.spawn(async move {
                 for shard in &link.shards {
                     link.send(shard, Message::Stop).await;

@@ -40,6 +40,7 @@ use config_tables::topic_config::broker_value;
 use control_api::groups::StoredMembers;
 use control_api::ids::BrokerId;
 use control_api::image::coordinator_shard;
+use dataplane_base::io::pressure;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -303,6 +304,7 @@ impl<I: Io> Coordinator<I> {
     }
 
     /// New groups cannot take the last eighth of the budget, so that existing ones can still rebalance.
+    /// Memory pressure also limits only new groups.
     fn has_room_for(&self, name: &str) -> bool {
         let (bytes, budget) = (self.bytes.get(), self.memory_budget);
         // The table is borrowed only while an existing group takes a step.
@@ -311,7 +313,7 @@ impl<I: Io> Coordinator<I> {
                 .try_borrow()
                 .map_or(true, |all| all.contains_key(name))
         };
-        bytes < budget - budget / 8 || bytes < budget && exists()
+        bytes < pressure::reduced(budget - budget / 8) || bytes < budget && exists()
     }
 
     /// Has a group do something, which may be one that nobody is in yet.

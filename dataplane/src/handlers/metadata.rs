@@ -15,7 +15,6 @@ use crate::partition::routes::PartitionKey;
 use crate::partition::successors::Successors;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
-use crate::request::memory::RequestMemory;
 use crate::request::respond::{AnswerTo, respond_in_turns};
 use crate::shard::services::Services;
 use crate::task::pace::Pace;
@@ -48,7 +47,6 @@ const SHARED_PARTITIONS_MIN: usize = STEPS_PER_TURN_MAX;
 pub(crate) struct State<'a> {
     pub(crate) new_topics: &'a UnderWay,
     pub(crate) responses: &'a SharedResponses,
-    pub(crate) listing_memory: &'a RequestMemory,
 }
 
 /// What a response says, before its partitions are described.
@@ -178,8 +176,7 @@ pub(crate) async fn handle<I: Io>(
     }
     let key = outline.key(&mut pace).await;
     let encode = async |encoded: &mut Gather| outline.encode(context.to, encoded).await;
-    let memory = state.listing_memory;
-    let responding = (state.responses).respond(&services.io, memory, key, context.to, encode);
+    let responding = (state.responses).respond(&services.io, key, context.to, encode);
     *answer = responding.await?;
     Ok(())
 }

@@ -131,7 +131,6 @@ apis! {
         with: metadata::State {
             new_topics: &call.state.new_topics,
             responses: &call.state.metadata_responses,
-            listing_memory: call.listing_memory,
         },
         unnamed: |request| if metadata::asks_for_all(request, call.version) { call.topics() } else { 0 },
     };

@@ -40,7 +40,7 @@ pub(super) struct ResponseMemory {
 
 impl ResponseMemory {
     pub(super) fn new(bytes: usize) -> Self {
-        let budget = MemoryBudget::new(bytes);
+        let budget = MemoryBudget::elastic(bytes);
         ResponseMemory {
             line: Line::new([budget.released()]),
             budget,

@@ -18,7 +18,7 @@ pub struct RequestMemory {
 
 impl RequestMemory {
     pub fn new(bytes_max: usize) -> RequestMemory {
-        let budget = MemoryBudget::new(bytes_max);
+        let budget = MemoryBudget::elastic(bytes_max);
         RequestMemory {
             line: Line::new([budget.released()]),
             budget,
@@ -53,7 +53,7 @@ impl RequestMemory {
     }
 
     fn try_charge(&self, bytes: usize) -> Option<Charge> {
-        let most = (self.budget.left() + self.budget.charged()) / 2;
+        let most = self.budget.bytes_max() / 2;
         let charge = self.budget.try_charge(bytes.min(most));
         if charge.is_none() {
             self.budget.note_shortage();

@@ -13,6 +13,7 @@ use crate::shard::message::ClientHandoff;
 use crate::shard::reconcile::configs_of_broker;
 use crate::task::pace;
 use config_tables::topic_config::broker_value;
+use dataplane_base::io::pressure;
 use dataplane_net::connection::directory::Directory;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -25,7 +26,7 @@ struct Acceptor<I: Io> {
     overflow: Rc<Overflow<I>>,
     limits: ConnectionLimits,
     directory: Arc<Directory>,
-    /// What the process has descriptors and memory for.
+    /// What the process has descriptors and shards for.
     capacity: Limit,
 }
 
@@ -44,10 +45,6 @@ pub(super) fn start<I: Io>(
         connections: connections_max,
         remedy: "raise the open files limit (ulimit -n)",
     };
-    let of_memory = Limit {
-        connections: shard.budgets.connections.saturating_mul(shards),
-        remedy: "raise --memory",
-    };
     let of_shards = Limit {
         connections: CONNECTIONS_MAX * shards,
         remedy: "raise --shards",
@@ -57,7 +54,7 @@ pub(super) fn start<I: Io>(
         overflow: Overflow::new(clients.clone()),
         limits: ConnectionLimits::exempting(exempt),
         directory: Arc::default(),
-        capacity: of_files.min(of_memory).min(of_shards),
+        capacity: of_files.min(of_shards),
     });
     for (socket, listener) in sockets.into_iter().zip(&shard.security.listeners) {
         (shard.io).spawn(acceptor.clone().run(socket, listener.clone()));
@@ -92,7 +89,12 @@ impl<I: Io> Acceptor<I> {
     async fn admit(&self, socket: I::Socket, mut peer: Peer) {
         let shard = &self.clients.shard;
         let configs = shard.with_image(|image| configs_of_broker(image, shard.broker));
-        let limit = self.capacity.min(Limit {
+        let budget = (shard.budgets.connections).saturating_mul(self.clients.loads.len());
+        let of_memory = Limit {
+            connections: pressure::reduced(budget),
+            remedy: "raise --memory",
+        };
+        let limit = self.capacity.min(of_memory).min(Limit {
             connections: configured_max(&configs),
             remedy: "raise `max.connections`",
         });

@@ -9,6 +9,8 @@ use crate::server::clients::Clients;
 use crate::server::retention_checks::RetentionChecks;
 use crate::shard::cleaner::Cleaner;
 use crate::shard::{Shard, moves, standing};
+use control_api::failures::FailureKind;
+use dataplane_base::io::pressure;
 use futures::future::join;
 use std::rc::{Rc, Weak};
 
@@ -50,7 +52,9 @@ pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {
         shard.visit_work(Task::Metrics, visit).await;
         publish_metrics(&clients, &totals);
         cleaner.tick();
-        let rolls = indexes.trim(|| shard.open_partitions(), shard.budgets.indexes);
+        follow_memory_pressure(&clients);
+        let index_bytes_max = pressure::reduced(shard.budgets.indexes);
+        let rolls = indexes.trim(|| shard.open_partitions(), index_bytes_max);
         shard.metrics.families.resources.early_rolls.inc_by(rolls);
         shard.frame_memory.release_unused();
         shard.replica_frame_memory.release_unused();
@@ -58,6 +62,16 @@ pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {
         if let Some(idle_ms_max) = shard.settings.connections_idle_ms_max() {
             connections.end_idle(&shard.io, idle_ms_max);
         }
+    }
+}
+
+fn follow_memory_pressure<I: Io>(clients: &Clients<I>) {
+    let shard = &clients.shard;
+    let producer_bytes_max = pressure::reduced(shard.budgets.producers);
+    shard.log_shared.producers.set_bytes_max(producer_bytes_max);
+    if shard.id.0 == 0 && pressure::is_high() {
+        let text = "it has reduced its budgets; raise --memory";
+        (clients.refusals).report(shard, FailureKind::MemoryPressure, text);
     }
 }
 

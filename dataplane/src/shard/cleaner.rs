@@ -1,5 +1,6 @@
 //! The log cleaner of one shard. It works in rounds: each compacted partition that is due gets one pass, the dirtiest first.
 
+use dataplane_base::io::pressure;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
@@ -107,7 +108,7 @@ impl<I: Io> Cleaner<I> {
         let rate = number("log.cleaner.io.max.bytes.per.second");
         let key_maps = &self.shard.log_shared.broker_budgets().key_maps;
         let limits = CleanerLimits {
-            map_bytes: map_bytes.min(key_maps.bytes_max()),
+            map_bytes: map_bytes.min(pressure::reduced(key_maps.bytes_max())),
             bytes_per_second: rate.map_or(u64::MAX, |it| it as u64),
         };
         let backoff_ms = number("log.cleaner.backoff.ms").unwrap_or(0.0);

@@ -141,7 +141,7 @@ fn is_healthy<I: Io>(shard: &Shard<I>) -> bool {
         && !shard.stopping.get()
         && shard.metadata.is_registered()
         && shard.metadata.is_complete()
-        && !shard.partitions.lease.is_cut_off(shard.io.now())
+        && !shard.partitions.lease.is_stale(shard.io.now())
         && !shard.log_shared.refuses_appends()
         && !shard.log_shared.journal.has_failed()
 }

@@ -3,6 +3,7 @@
 //! A charge belongs to the budget that it was taken from, however many shards it travels to with the bytes it stands for: whoever holds
 //! those holds it too, so no path on which they are dropped can forget to give it back.
 
+use super::pressure;
 use atomic_waker::AtomicWaker;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,6 +16,8 @@ pub struct MemoryBudget(Arc<Ledger>);
 struct Ledger {
     charged: AtomicUsize,
     bytes_max: usize,
+    /// Under memory pressure, nothing more is granted once more than this is charged.
+    reduced_bytes: usize,
     /// How often somebody could get nothing and nothing in its place.
     shortages: AtomicUsize,
     released: ReleaseSignal,
@@ -41,9 +44,20 @@ pub struct Charge {
 
 impl MemoryBudget {
     pub fn new(bytes_max: usize) -> MemoryBudget {
+        MemoryBudget::with_limits(bytes_max, bytes_max)
+    }
+
+    /// A budget that is reduced under memory [`pressure`]. A charge of any size still passes once
+    /// others have been released.
+    pub fn elastic(bytes_max: usize) -> MemoryBudget {
+        MemoryBudget::with_limits(bytes_max, bytes_max / pressure::REDUCTION)
+    }
+
+    fn with_limits(bytes_max: usize, reduced_bytes: usize) -> MemoryBudget {
         MemoryBudget(Arc::new(Ledger {
             charged: AtomicUsize::new(0),
             bytes_max,
+            reduced_bytes,
             shortages: AtomicUsize::new(0),
             released: ReleaseSignal::default(),
         }))
@@ -60,7 +74,11 @@ impl MemoryBudget {
 
     /// Bytes that can still be charged.
     pub fn left(&self) -> usize {
-        self.0.bytes_max.saturating_sub(self.charged())
+        self.0.left(self.charged(), pressure::is_high)
+    }
+
+    pub fn bytes_max(&self) -> usize {
+        self.0.bytes_max
     }
 
     /// Somebody could get nothing, and has nothing to take in its place: who holds charges may hear of it.
@@ -80,6 +98,16 @@ impl MemoryBudget {
             bytes: 0,
         };
         charge.resize(bytes).then_some(charge)
+    }
+}
+
+impl Ledger {
+    #[inline]
+    fn left(&self, charged: usize, is_pressure_high: impl FnOnce() -> bool) -> usize {
+        if charged > self.reduced_bytes && is_pressure_high() {
+            return 0;
+        }
+        self.bytes_max.saturating_sub(charged)
     }
 }
 
@@ -107,8 +135,7 @@ impl Charge {
         } else if bytes > self.bytes {
             let more = bytes - self.bytes;
             let taken = charged.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |charged| {
-                let charged = charged.checked_add(more)?;
-                (charged <= self.ledger.bytes_max).then_some(charged)
+                (more <= self.ledger.left(charged, pressure::is_high)).then(|| charged + more)
             });
             if taken.is_err() {
                 return false;
@@ -172,6 +199,14 @@ mod tests {
         assert_eq!(budget.charged(), 40);
         drop(other);
         assert_eq!(budget.charged(), 0);
+    }
+
+    #[test]
+    fn under_pressure_an_elastic_budget_grants_only_while_little_is_charged() {
+        let left = |budget: MemoryBudget| [0, 25, 26].map(|it| budget.0.left(it, || true));
+        assert_eq!(left(MemoryBudget::elastic(100)), [100, 75, 0]);
+        assert_eq!(left(MemoryBudget::new(100)), [100, 75, 74]);
+        assert_eq!(MemoryBudget::elastic(100).0.left(26, || false), 74);
     }
 
     #[test]

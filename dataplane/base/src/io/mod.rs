@@ -10,6 +10,7 @@
 pub mod budget;
 pub mod objects;
 mod open_files;
+pub mod pressure;
 pub mod ring;
 pub mod workers;
 

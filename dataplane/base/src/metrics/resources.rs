@@ -6,6 +6,7 @@ use prometheus::{IntCounter, IntGauge, IntGaugeVec, Opts, Registry};
 pub struct ResourceMetrics {
     pub io_backend: IntGaugeVec,
     pub memory_limit_bytes: IntGauge,
+    pub memory_pressure: IntGauge,
     pub disk_full: IntGaugeVec,
     pub disk_reserve_bytes: IntGaugeVec,
     pub disk_available_bytes: IntGauge,
@@ -26,6 +27,10 @@ impl ResourceMetrics {
             memory_limit_bytes: IntGauge::new(
                 "millrace_memory_limit_bytes",
                 "The memory that the broker has sized itself for.",
+            )?,
+            memory_pressure: IntGauge::new(
+                "millrace_memory_pressure",
+                "1 while the broker is close to its memory limit, and has reduced its budgets.",
             )?,
             disk_full: by_shard(
                 "millrace_disk_full",
@@ -50,6 +55,7 @@ impl ResourceMetrics {
         };
         registry.register(Box::new(metrics.io_backend.clone()))?;
         registry.register(Box::new(metrics.memory_limit_bytes.clone()))?;
+        registry.register(Box::new(metrics.memory_pressure.clone()))?;
         registry.register(Box::new(metrics.file_evictions.clone()))?;
         registry.register(Box::new(metrics.early_rolls.clone()))?;
         registry.register(Box::new(metrics.disk_full.clone()))?;

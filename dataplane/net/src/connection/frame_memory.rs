@@ -104,11 +104,12 @@ impl FrameMemory {
 
     pub fn within(budgets: Budgets) -> FrameMemory {
         let moved = budgets.moved_frames;
-        let large = MemoryBudget::new(budgets.large_frames);
+        let large = MemoryBudget::elastic(budgets.large_frames);
         let reserve = MemoryBudget::new(budgets.frame);
         // Smaller, because these batches also fill the tails of other shards.
         let hops = MemoryBudget::new(moved * 3 / 4);
-        let [unfinished, parked, requests] = [moved; 3].map(MemoryBudget::new);
+        let [unfinished, parked] = [moved; 2].map(MemoryBudget::new);
+        let requests = MemoryBudget::elastic(moved);
         let recompressed = MemoryBudget::new(moved.max(BATCH_BYTES_MAX));
         FrameMemory {
             line_of_large: Line::new([large.released(), reserve.released()]),

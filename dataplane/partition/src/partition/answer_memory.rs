@@ -35,7 +35,7 @@ impl AnswerMemory {
     pub fn new(pinned_bytes_max: usize, copied_bytes_max: usize) -> AnswerMemory {
         AnswerMemory {
             pinned: MemoryBudget::new(pinned_bytes_max),
-            copied: MemoryBudget::new(copied_bytes_max),
+            copied: MemoryBudget::elastic(copied_bytes_max),
         }
     }
 

@@ -20,6 +20,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 const ELECTION_MS_MAX: u64 = 3_000;
 /// Several heartbeats are confirmed in this time.
 const CUT_OFF_MS_MIN: u64 = 750;
+/// A longer wait for a confirmation is not the link's round trip.
+const CONFIRMATION_MS_MAX: u64 = 500;
 
 /// Clones are the same lease; a new one is revoked.
 #[derive(Clone, Default)]
@@ -35,6 +37,8 @@ struct Times {
     /// 0 before it was ever missed.
     missed: AtomicU64,
     confirmed: AtomicU64,
+    /// How long the last confirmation took to arrive.
+    confirmation_nanos: AtomicU64,
     is_in_doubt: AtomicBool,
     /// Since `confirmed`.
     successors: Successors,
@@ -159,6 +163,13 @@ impl Lease {
         now >= self.cut_off_at()
     }
 
+    /// As [`Lease::is_cut_off`], but it allows for a distant controller and a lost packet. So the
+    /// rule of [`control_api::isolation`] must not use it.
+    pub fn is_stale(&self, now: Instant) -> bool {
+        let round_trip = self.0.confirmation_nanos.load(Ordering::Relaxed);
+        now >= self.cut_off_at().after_nanos(4 * round_trip)
+    }
+
     /// When this broker counts as cut off, unless a controller confirms its metadata before.
     #[doc(hidden)]
     pub fn cut_off_at(&self) -> Instant {
@@ -214,7 +225,10 @@ impl Lease {
         }
     }
 
-    pub fn confirm(&self, at: Instant) {
+    /// The response to a heartbeat that was sent `at` has arrived `now`.
+    pub fn confirm(&self, at: Instant, now: Instant) {
+        let nanos = now.min(at.after_ms(CONFIRMATION_MS_MAX)).nanos_since(at);
+        self.0.confirmation_nanos.store(nanos, Ordering::Relaxed);
         self.support(at);
         self.0.successors.clear();
         self.set_reported_fenced(false);
@@ -224,5 +238,22 @@ impl Lease {
     /// It ends at this moment, which may be earlier than was said before.
     pub fn set_end(&self, end: Instant) {
         self.0.end.store(end.0, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metadata_from_a_distant_controller_is_stale_later() {
+        let ms = |ms| Instant(0).after_ms(ms);
+        let stale_from = |round_trip_ms| {
+            let lease = Lease::default();
+            lease.confirm(ms(0), ms(round_trip_ms));
+            assert!(lease.is_cut_off(ms(CUT_OFF_MS_MIN)));
+            (0..).find(|at| lease.is_stale(ms(*at))).unwrap()
+        };
+        assert_eq!([0, 400, 60_000].map(stale_from), [750, 2_350, 2_750]);
     }
 }

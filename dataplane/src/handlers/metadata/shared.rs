@@ -49,6 +49,8 @@ pub(crate) struct SharedResponses {
     /// Oldest first.
     entries: RefCell<Vec<Entry>>,
     building: Turns,
+    /// For responses outside the cache. The builder waits for it, so no other listing may hold it.
+    unshared: RequestMemory,
 }
 
 struct Entry {
@@ -68,7 +70,8 @@ struct Response {
 impl SharedResponses {
     pub(crate) fn new(bytes_max: usize) -> Self {
         SharedResponses {
-            budget: MemoryBudget::new(bytes_max),
+            budget: MemoryBudget::elastic(bytes_max),
+            unshared: RequestMemory::new(bytes_max),
             entries: RefCell::default(),
             building: Turns::new(1),
         }
@@ -78,7 +81,6 @@ impl SharedResponses {
     pub(super) async fn respond<I: Io>(
         &self,
         io: &I,
-        unshared_memory: &RequestMemory,
         key: Option<Key>,
         to: AnswerTo,
         encode: impl AsyncFnOnce(&mut Gather) -> Result<i16, RequestError>,
@@ -100,7 +102,7 @@ impl SharedResponses {
         let mut answer = response.for_client(to);
         let bytes = response.body.capacity();
         if !key.is_some_and(|key| self.insert(key, response)) {
-            let charge = unshared_memory.charge(io, bytes).await;
+            let charge = self.unshared.charge(io, bytes).await;
             answer.charges.extend(charge);
         }
         Ok(answer)

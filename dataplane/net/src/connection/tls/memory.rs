@@ -37,7 +37,7 @@ pub(super) struct SendBuffer {
 impl TlsMemory {
     pub(in crate::connection) fn new(send_bytes_max: usize) -> Self {
         TlsMemory {
-            sends: MemoryBudget::new(send_bytes_max),
+            sends: MemoryBudget::elastic(send_bytes_max),
             receives: MemoryBudget::new(RECEIVE_BYTES_MAX),
             spare_sends: RefCell::default(),
             spare_receives: RefCell::default(),
