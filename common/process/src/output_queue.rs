@@ -256,10 +256,11 @@ mod tests {
         let line = format!("{}\n", "x".repeat(999));
         (0..1_500).for_each(|_| queue.push(LineKind::Info, line.as_bytes()));
         queue.push(LineKind::Error, b"error\n");
-        let flushing = thread::spawn(move || {
+        let flushing = thread::Builder::new().spawn(move || {
             queue.flush();
             queue.dropped(LineKind::Info)
         });
+        let flushing = flushing.unwrap();
         // At this rate, all lines would take 15 s.
         let mut page = [0; 4096];
         while !flushing.is_finished() {
