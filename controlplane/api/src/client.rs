@@ -41,7 +41,7 @@ const CONNECT_TIME_MAX: Duration = Duration::from_millis(1_500);
 const QUICK_CONNECT_TIME_MAX: Duration = Duration::from_millis(500);
 /// A deadline grows by this many round trips: enough to connect, be redirected, connect again and
 /// commit.
-const CALL_ROUND_TRIPS: u32 = 8;
+pub const CALL_ROUND_TRIPS: u32 = 8;
 /// The pause before another controller is asked; a new leader takes some hundred milliseconds to be elected.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// A controller that has not answered for so long may be hung, so another one is asked beside it: two survivors have elected a

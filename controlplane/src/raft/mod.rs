@@ -1,5 +1,6 @@
 //! openraft's side of the control plane: one Raft group per state machine, with its log, snapshots and network.
 
+mod acknowledged;
 pub(crate) mod addresses;
 pub(crate) mod connections;
 mod digest;

@@ -3,8 +3,9 @@
 //! openraft owns one [`Peer`] per group and member. [`crate::peer`] answers. Appends and
 //! snapshots have connections of their own; all other calls share [`super::connections`].
 
+use super::acknowledged::Acknowledged;
 use super::connections::{Connections, PeerConnection};
-use super::types::{Snapshot, TypeConfig, Vote};
+use super::types::{EntryPayload, Snapshot, TypeConfig, Vote};
 use super::wire::{
     Sender, WireAppend, WireAppended, WireIntroduction, WireLogId, WireSnapshotStart, WireTransfer,
     WireVote, WireVoteAnswer, WireVoteRequest,
@@ -33,8 +34,8 @@ use openraft::raft::{
 use openraft::{BasicNode, OptionalSend};
 use std::collections::HashMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
@@ -58,6 +59,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub(super) const CONNECT_TIME_MAX: Duration = Duration::from_secs(2);
 /// An operator's request may wait for this.
 const INTRODUCTION_TIME_MAX: Duration = Duration::from_secs(1);
+/// A larger append would delay the heartbeats on the shared connection.
+const SHARED_APPEND_BYTES_MAX: usize = 64 << 10;
 
 type RpcError = RPCError<TypeConfig>;
 
@@ -95,47 +98,13 @@ pub(crate) struct Network {
     pub acknowledged: HashMap<u64, Arc<Acknowledged>>,
 }
 
-/// What a member has acknowledged to this leader in one term. It cannot be taken back: a member that does so has lost its disk's
-/// contents, or a part of them.
-#[derive(Default)]
-pub(crate) struct Acknowledged {
-    last: Mutex<(u64, Option<WireLogId>)>,
-}
-
-impl Acknowledged {
-    fn in_term(&self, term: u64) -> Option<WireLogId> {
-        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        last.1.filter(|_| last.0 == term)
-    }
-
-    fn add(&self, term: u64, id: WireLogId) {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = last.1.filter(|_| last.0 == term);
-        if known.is_none_or(|known| known.index < id.index) {
-            *last = (term, Some(id));
-        }
-    }
-
-    /// An answer that denies what was acknowledged is not passed on: openraft would take the member for one that has never had it.
-    fn check(&self, term: u64, answer: &WireAppended) -> io::Result<()> {
-        match (answer, self.in_term(term)) {
-            (WireAppended::Conflict(Some(at)), Some(known)) if at.index <= known.index => {
-                Err(io::Error::other(format!(
-                    "the follower has lost Raft log entries up to {} that it had acknowledged",
-                    known.index
-                )))
-            }
-            _ => Ok(()),
-        }
-    }
-}
-
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> Peer {
         Peer {
             one_by_one: false,
+            search: Search::Open { confirmed: None },
             connection: self.connections.to(target, &node.addr),
             group: self.group,
             acknowledged: self.acknowledged.entry(target).or_default().clone(),
@@ -154,10 +123,24 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 pub(crate) struct Peer {
     /// Appends wait for each other's answers, on a connection that stays.
     one_by_one: bool,
+    search: Search,
     connection: Arc<PeerConnection>,
     group: u8,
     acknowledged: Arc<Acknowledged>,
 }
+
+/// A new leader finds the end of each follower's log by binary search, with one stream for each
+/// probe. That would take dozens of round trips, although a voter has said where its log ends.
+#[derive(Clone, Copy)]
+enum Search {
+    /// Nothing was sent yet. `confirmed` is the index of the last local response.
+    Open {
+        confirmed: Option<u64>,
+    },
+    Closed,
+}
+
+type Responses<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>;
 
 impl Peer {
     async fn call<Q: Format, A: Format>(
@@ -183,10 +166,109 @@ impl Peer {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let term = request.vote.leader_id.term;
+        let own_last = request.last_log_id.as_ref().map(WireLogId::from);
         let request = WireVoteRequest::from(request);
         let answer: WireVoteAnswer = self.call(kind, &request, option.hard_ttl()).await?;
         sane(answer.vote(), term)?;
-        Ok(answer.into())
+        let response: VoteResponse<TypeConfig> = answer.into();
+        // A granted vote is flushed after the voter's entries. Entries of one term have one author,
+        // so the shorter log is a prefix of the longer one.
+        if kind == KIND_VOTE
+            && response.vote_granted
+            && let Some(last) = response.last_log_id.as_ref().map(WireLogId::from)
+            && own_last.is_some_and(|own| own.term == last.term && own.index >= last.index)
+        {
+            self.acknowledged.add(term, last);
+        }
+        Ok(response)
+    }
+
+    /// Responds to a probe whose previous entry the member is known to have, if that narrows the
+    /// search. It accepts none of the probe's entries, so openraft does not count it as contact with
+    /// the member, which would confirm this node's leadership for reads.
+    fn confirm_locally(&mut self, probe: &AppendEntriesRequest<TypeConfig>) -> bool {
+        let Search::Open { confirmed } = self.search else {
+            return false;
+        };
+        let known = self.acknowledged.in_term(probe.vote.leader_id.term);
+        let previous = probe.prev_log_id.as_ref().map(|id| id.index);
+        let narrows = confirmed < previous && previous <= known.map(|id| id.index);
+        if narrows && !probe.entries.is_empty() {
+            self.search = Search::Open {
+                confirmed: previous,
+            };
+            return true;
+        }
+        false
+    }
+
+    /// The first append of a term needs no new connection, unless it is large.
+    async fn probe<'s, S>(
+        &'s mut self,
+        mut input: S,
+        option: RPCOption,
+    ) -> Result<Responses<'s>, RpcError>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        let Some(probe) = input.next().await else {
+            return Ok(Box::pin(futures::stream::empty()));
+        };
+        if self.confirm_locally(&probe) {
+            return Ok(Box::pin(futures::stream::iter([Ok(Ok(probe.prev_log_id))])));
+        }
+        self.search = Search::Closed;
+        let bytes = probe.entries.iter().map(|entry| match &entry.payload {
+            EntryPayload::Normal(proposal) => proposal.0.len(),
+            EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+        });
+        let is_small = bytes.sum::<usize>() <= SHARED_APPEND_BYTES_MAX;
+        let probe = futures::stream::iter([probe]);
+        if is_small {
+            stream_append_sequential(self, probe, option).await
+        } else {
+            self.open_stream(probe.chain(input)).await
+        }
+    }
+
+    /// Appends follow each other without waiting for responses. When openraft ends its side, ours
+    /// ends cleanly: an error would make it retry for ever a follower that has nothing to get.
+    async fn open_stream<S>(&self, input: S) -> Result<Responses<'static>, RpcError>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        let link = match self.connect().await {
+            Ok(link) => link,
+            Err(error) => {
+                // openraft pauses only when it is asked for what to send, and it was not.
+                sleep(RETRY_PAUSE).await;
+                return Err(error);
+            }
+        };
+        let progress = Arc::new(Progress::default());
+        let acknowledged = self.acknowledged.clone();
+        let sending = send_appends(
+            input,
+            (link.writer, link.level),
+            self.group,
+            (progress.clone(), acknowledged.clone()),
+        );
+        let answers = Answers {
+            reader: link.reader,
+            progress,
+            acknowledged,
+            answered: 0,
+            losses: self.connection.losses(),
+            _sender: AbortOnDrop(tokio::spawn(sending)),
+        };
+        let stream = futures::stream::unfold(Some(answers), |answers| async {
+            let mut answers = answers?;
+            let next = answers.next().await?;
+            // Only an ordinary answer has others after it.
+            let goes_on = matches!(next, Ok(Ok(_)));
+            Some((next, goes_on.then_some(answers)))
+        });
+        Ok(Box::pin(stream))
     }
 
     async fn send_snapshot(&self, vote: Vote, snapshot: Snapshot) -> Result<Vote, RpcError> {
@@ -230,6 +312,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
         let term = request.vote.leader_id.term;
         let previous = request.prev_log_id.as_ref().map(WireLogId::from);
+        let last = request.entries.last().map(|it| WireLogId::from(&it.log_id));
         let mut request = WireAppend::from(request);
         request.acknowledged = self.acknowledged.in_term(term);
         let answer: WireAppended = self.call(KIND_APPEND, &request, option.hard_ttl()).await?;
@@ -237,63 +320,32 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             WireAppended::Conflict(None) => WireAppended::Conflict(previous),
             other => other,
         };
+        if let (WireAppended::All, Some(last)) = (&answer, last) {
+            self.acknowledged.add(term, last);
+        }
         let checked = self.acknowledged.check(term, &answer);
         checked
             .and_then(|()| answer.single(term))
             .map_err(|error| RPCError::Network(NetworkError::new(&error)))
     }
 
-    /// Appends follow each other without waiting for answers. When openraft ends its side, ours ends cleanly: an error
-    /// here would make it retry for ever a follower that merely has nothing to get.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>, RpcError>,
-    >
+    ) -> BoxFuture<'s, Result<Responses<'s>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         if self.one_by_one {
             return stream_append_sequential(self, input, option);
         }
-        Box::pin(async move {
-            let link = match self.connect().await {
-                Ok(link) => link,
-                Err(error) => {
-                    // openraft pauses only when it is asked for what to send, and it was not.
-                    sleep(RETRY_PAUSE).await;
-                    return Err(error);
-                }
-            };
-            let progress = Arc::new(Progress::default());
-            let acknowledged = self.acknowledged.clone();
-            let sending = send_appends(
-                input,
-                (link.writer, link.level),
-                self.group,
-                (progress.clone(), acknowledged.clone()),
-            );
-            let answers = Answers {
-                reader: link.reader,
-                progress,
-                acknowledged,
-                answered: 0,
-                losses: self.connection.losses(),
-                _sender: AbortOnDrop(tokio::spawn(sending)),
-            };
-            let stream = futures::stream::unfold(Some(answers), |answers| async {
-                let mut answers = answers?;
-                let next = answers.next().await?;
-                // Only an ordinary answer has others after it.
-                let goes_on = matches!(next, Ok(Ok(_)));
-                Some((next, goes_on.then_some(answers)))
-            });
-            let stream: BoxStream<'s, _> = Box::pin(stream);
-            Ok(stream)
-        })
+        match self.search {
+            Search::Open { .. } => Box::pin(self.probe(input, option)),
+            Search::Closed => {
+                Box::pin(async move { Ok(self.open_stream(input).await? as Responses<'s>) })
+            }
+        }
     }
 
     async fn vote(

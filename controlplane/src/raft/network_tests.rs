@@ -67,6 +67,7 @@ async fn slow_peer(
     let connections = Connections::new(0, identity, Arc::new(Addresses::default()));
     Peer {
         one_by_one: false,
+        search: Search::Closed,
         connection: connections.to(wanted, &address),
         group: 0,
         acknowledged: Arc::default(),
@@ -150,4 +151,42 @@ async fn a_call_that_is_given_up_leaves_the_connection_and_its_late_response_is_
     assert!(late.await.is_err());
     let next = peer.call(KIND_APPEND, &request, PEER_TIME_MAX).await;
     assert!(matches!(next, Ok(WireAppended::All)));
+}
+
+fn probe(previous: u64) -> AppendEntriesRequest<TypeConfig> {
+    let id = |index| WireLogId { term: 1, index }.into();
+    let entry = openraft::Entry {
+        log_id: id(previous + 1),
+        payload: EntryPayload::Blank,
+    };
+    AppendEntriesRequest {
+        prev_log_id: Some(id(previous)),
+        entries: vec![entry],
+        ..append()
+    }
+}
+
+/// The member refuses every connection, so only a local response succeeds.
+#[tokio::test]
+async fn probes_within_a_voters_log_are_confirmed_locally_while_they_narrow_the_search() {
+    // The last probe of each is sent: it repeats, is beyond the voter's log, or follows a sent one.
+    for probes in [&[50, 75, 75][..], &[100, 101], &[101, 50]] {
+        let mut peer = peer(Secret::of(b"theirs"), 0, false).await;
+        peer.search = Search::Open { confirmed: None };
+        let last = WireLogId {
+            term: 1,
+            index: 100,
+        };
+        peer.acknowledged.add(1, last);
+        for (position, &previous) in probes.iter().enumerate() {
+            let input = futures::stream::iter([probe(previous)]);
+            let response = match peer.stream_append(input, option()).await {
+                Ok(mut responses) => responses.next().await.unwrap(),
+                Err(error) => Err(error),
+            };
+            let confirmed = response.ok().map(|it| it.unwrap().unwrap().index);
+            let is_local = position + 1 < probes.len() && previous <= last.index;
+            assert_eq!(confirmed, is_local.then_some(previous), "{probes:?}");
+        }
+    }
 }

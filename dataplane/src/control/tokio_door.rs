@@ -9,7 +9,7 @@ use super::stray_report::StrayReporter;
 use crate::io::Instant;
 use crate::io::ring::RingIo;
 use control_api::calls::DescribeQuorum;
-use control_api::client::{ClientError, ControlClient};
+use control_api::client::{CALL_ROUND_TRIPS, ClientError, ControlClient};
 use control_api::frame::META_GROUP;
 use control_api::handshake::{Party, Role};
 use control_api::ids::Position;
@@ -120,11 +120,18 @@ impl Door for TokioDoor {
     }
 
     async fn call(&self, mut request: Request) -> Result<Response, Failure> {
+        let mut heartbeat_deadline = HEARTBEAT_DEADLINE;
         if let Request::Heartbeat(heartbeat) = &mut request {
-            heartbeat.round_trip_micros = latency::micros(self.beats.leader_round_trip(META_GROUP));
+            let mut round_trip = self.beats.leader_round_trip(META_GROUP);
+            // The first heartbeat must find the leader, whose distance the registration has measured.
+            if round_trip.is_zero() {
+                round_trip = self.client.leader_round_trip(META_GROUP);
+                heartbeat_deadline += round_trip * CALL_ROUND_TRIPS;
+            }
+            heartbeat.round_trip_micros = latency::micros(round_trip);
         }
         let (client, deadline) = match &request {
-            Request::Heartbeat(_) => (&self.beats, HEARTBEAT_DEADLINE),
+            Request::Heartbeat(_) => (&self.beats, heartbeat_deadline),
             Request::RegisterBroker(_) => (&self.client, REGISTER_DEADLINE),
             _ => (&self.client, CALL_DEADLINE),
         };
