@@ -104,6 +104,30 @@ def test_connections_beyond_the_memory_are_refused_and_shown(crowded):
     wait_until(lambda: crowded.metric("millrace_connections_open") < 100, "the connections to close")
 
 
+def test_a_broker_near_its_memory_limit_takes_fewer_connections_until_memory_is_freed():
+    """Partitions fill the memory here, because no budget limits them. 128 MiB normally allow 768 connections."""
+
+    def serves_another_connection():
+        with contextlib.suppress(Closed), cluster.connect() as late:
+            return late.call("ApiVersions", 0)["error_code"] == 0
+
+    with SecureCluster({}, memory="128MiB") as cluster, contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(cluster.connect()) for _ in range(300)]
+        assert serves_another_connection()
+        clients[0].create_topic(bursts.NEIGHBOUR)
+        topics = []
+        while not cluster.metric("millrace_memory_pressure"):
+            assert len(topics) < 30, "15,000 partitions cause no pressure"
+            topics.append(f"filling-{len(topics)}")
+            clients[0].create_topic(topics[-1], 500)
+        assert not serves_another_connection()
+        assert clients[-1].produce(bursts.NEIGHBOUR, bytes(500_000))["error_code"] == 0
+        wait_for_status(cluster, "limit: broker 1 was short of memory")
+        clients[0].call("DeleteTopics", 5, topic_names=topics, timeout_ms=60_000)
+        wait_until(serves_another_connection, "the pressure to end", every=0.2)
+        assert cluster.metric("millrace_memory_pressure") == 0
+
+
 def test_a_request_with_too_many_elements_is_logged_and_shown(crowded):
     with crowded.connect() as client, pytest.raises(Closed):
         client.call("DescribeProducers", 0, topics=[{"name": bursts.TOPIC, "partition_indexes": list(range(50_000))}])

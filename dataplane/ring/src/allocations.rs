@@ -52,6 +52,23 @@ pub fn give_back_freed() {
     }
 }
 
+/// Makes [`give_back_freed`] return parts of huge pages from now on, and stops the kernel from
+/// joining them again. With huge pages, one live block keeps 2 MiB resident.
+pub fn stop_using_huge_pages() -> std::io::Result<()> {
+    const PURGE_KIB: libc::c_long = 64;
+    // SAFETY: options are atomic numbers, and this one is read at each purge.
+    unsafe {
+        mimalloc::sys::mi_option_set(mimalloc::sys::mi_option_arena_purge_min_size, PURGE_KIB)
+    };
+    // SAFETY: no pointer is passed.
+    let result = unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1_u64, 0_u64, 0_u64, 0_u64) };
+    if result == 0 {
+        Ok(())
+    } else {
+        Err(std::io::Error::last_os_error())
+    }
+}
+
 fn count(bytes: usize) {
     // A thread that is ending has no counter any more, and is no shard.
     let _ = COUNT.try_with(|count| count.set(count.get() + 1));

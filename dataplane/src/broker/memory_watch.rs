@@ -52,6 +52,9 @@ fn watch(threshold: Threshold, gauge: &IntGauge) {
                 used_mib = used >> 20,
                 "memory is nearly full: requests wait, and new connections and groups may be refused; raise --memory"
             );
+            if let Err(error) = ring::allocations::stop_using_huge_pages() {
+                tracing::warn!(%error, "cannot turn huge pages off: freed memory may stay in use");
+            }
         }
         let trim_interval = if is_high {
             TRIM_INTERVAL_MIN
