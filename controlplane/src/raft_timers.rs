@@ -97,7 +97,10 @@ async fn send_heartbeats<M: Machine>(
             failed_heartbeats = 0;
             let timeouts = group.timeouts(None);
             let last_turn = timeouts.silence(MEMBERS_MAX as u32);
-            sleep(2 * (last_turn + timeouts.election_round(0))).await;
+            let end = Instant::now() + 2 * (last_turn + timeouts.election_round(0));
+            while Instant::now() < end && !group.leads_majority() {
+                sleep(heartbeat).await;
+            }
         }
     }
 }

@@ -108,8 +108,8 @@ def test_a_broker_near_its_memory_limit_takes_fewer_connections_until_memory_is_
     """Partitions fill the memory here, because no budget limits them. 128 MiB normally allow 768 connections."""
 
     def serves_another_connection():
-        with contextlib.suppress(Closed), cluster.connect() as late:
-            return late.call("ApiVersions", 0)["error_code"] == 0
+        with contextlib.suppress(Closed):
+            return stack.enter_context(cluster.connect()).call("ApiVersions", 0)["error_code"] == 0
 
     with SecureCluster({}, memory="128MiB") as cluster, contextlib.ExitStack() as stack:
         clients = [stack.enter_context(cluster.connect()) for _ in range(300)]
@@ -120,12 +120,13 @@ def test_a_broker_near_its_memory_limit_takes_fewer_connections_until_memory_is_
             assert len(topics) < 30, "15,000 partitions cause no pressure"
             topics.append(f"filling-{len(topics)}")
             clients[0].create_topic(topics[-1], 500)
-        assert not serves_another_connection()
+        assert serves_another_connection(), "an operator can still connect"
+        assert not all(serves_another_connection() for _ in range(200))
         assert clients[-1].produce(bursts.NEIGHBOUR, bytes(500_000))["error_code"] == 0
         wait_for_status(cluster, "limit: broker 1 was short of memory")
         clients[0].call("DeleteTopics", 5, topic_names=topics, timeout_ms=60_000)
-        wait_until(serves_another_connection, "the pressure to end", every=0.2)
-        assert cluster.metric("millrace_memory_pressure") == 0
+        wait_until(lambda: cluster.metric("millrace_memory_pressure") == 0, "the pressure to end", every=0.2)
+        assert serves_another_connection()
 
 
 def test_a_request_with_too_many_elements_is_logged_and_shown(crowded):

@@ -20,6 +20,8 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy)]
 struct Threshold {
     bytes: usize,
+    /// The part that is never freed.
+    tail_bytes: usize,
     shards: usize,
 }
 
@@ -27,6 +29,7 @@ pub(super) fn start(sizing: &Sizing, gauge: IntGauge) -> anyhow::Result<()> {
     unreclaimable_bytes().context("cannot read the memory in use from /proc/self/status")?;
     let threshold = Threshold {
         bytes: sizing.pressure_bytes(),
+        tail_bytes: sizing.tail_bytes + sizing.tail_bytes_extra,
         shards: sizing.shards,
     };
     let thread = thread::Builder::new().name("memory".to_owned());
@@ -71,7 +74,8 @@ fn watch(threshold: Threshold, gauge: &IntGauge) {
 
 impl Threshold {
     fn is_high(self, used: usize, was_high: bool) -> bool {
-        let hysteresis = if was_high { self.bytes / 16 } else { 0 };
+        let working = self.bytes.saturating_sub(self.tail_bytes);
+        let hysteresis = if was_high { working / 16 } else { 0 };
         used > self.bytes - hysteresis
     }
 
@@ -88,6 +92,7 @@ mod tests {
 
     const THRESHOLD: Threshold = Threshold {
         bytes: 16_000_000_000,
+        tail_bytes: 0,
         shards: 2,
     };
 
@@ -98,6 +103,15 @@ mod tests {
         let falling = used.map(|it| THRESHOLD.is_high(it, true));
         assert_eq!(rising, [false, false, true]);
         assert_eq!(falling, [false, true, true]);
+    }
+
+    #[test]
+    fn pressure_can_end_beside_a_large_tail() {
+        let threshold = Threshold {
+            tail_bytes: 15_000_000_000,
+            ..THRESHOLD
+        };
+        assert!(!threshold.is_high(15_500_000_000, true));
     }
 
     #[test]

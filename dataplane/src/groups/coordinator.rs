@@ -133,8 +133,10 @@ impl<I: Io> Coordinator<I> {
                     true if !id.is_empty() && !join.has_protocols() && self.is_unloaded(&name) => {
                         return self.refuse_join(&name, ticket, id);
                     }
-                    true => self.with_room(&name, |group, now| {
-                        group.join(now, ticket, *join, (&config, &consumers), &image)
+                    true => self.check_pressure(&name).and_then(|()| {
+                        self.with_room(&name, |group, now| {
+                            group.join(now, ticket, *join, (&config, &consumers), &image)
+                        })
                     }),
                     false => Err(ErrorCode::InvalidSessionTimeout),
                 };
@@ -304,7 +306,6 @@ impl<I: Io> Coordinator<I> {
     }
 
     /// New groups cannot take the last eighth of the budget, so that existing ones can still rebalance.
-    /// Memory pressure also limits only new groups.
     fn has_room_for(&self, name: &str) -> bool {
         let (bytes, budget) = (self.bytes.get(), self.memory_budget);
         // The table is borrowed only while an existing group takes a step.
@@ -313,7 +314,16 @@ impl<I: Io> Coordinator<I> {
                 .try_borrow()
                 .map_or(true, |all| all.contains_key(name))
         };
-        bytes < pressure::reduced(budget - budget / 8) || bytes < budget && exists()
+        bytes < budget - budget / 8 || bytes < budget && exists()
+    }
+
+    /// Under memory pressure a new group waits, with an error that clients retry.
+    fn check_pressure(&self, name: &str) -> Result<(), ErrorCode> {
+        let is_over = self.bytes.get() >= pressure::reduced(self.memory_budget);
+        if is_over && pressure::is_high() && !self.groups.borrow().contains_key(name) {
+            return Err(ErrorCode::CoordinatorLoadInProgress);
+        }
+        Ok(())
     }
 
     /// Has a group do something, which may be one that nobody is in yet.

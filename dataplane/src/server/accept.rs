@@ -15,10 +15,14 @@ use crate::task::pace;
 use config_tables::topic_config::broker_value;
 use dataplane_base::io::pressure;
 use dataplane_net::connection::directory::Directory;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+/// Under memory pressure, so many more connections are accepted, so that an operator can free memory.
+const CONNECTIONS_UNDER_PRESSURE: usize = 64;
 
 /// What the listeners share.
 struct Acceptor<I: Io> {
@@ -28,6 +32,8 @@ struct Acceptor<I: Io> {
     directory: Arc<Directory>,
     /// What the process has descriptors and shards for.
     capacity: Limit,
+    /// The open connections when the first one arrived under the current memory pressure.
+    count_at_pressure: Cell<Option<usize>>,
 }
 
 /// With `connections_max` of them on all shards, with as many as the memory allows, or beyond a configured limit, the next is closed
@@ -55,6 +61,7 @@ pub(super) fn start<I: Io>(
         limits: ConnectionLimits::exempting(exempt),
         directory: Arc::default(),
         capacity: of_files.min(of_shards),
+        count_at_pressure: Cell::default(),
     });
     for (socket, listener) in sockets.into_iter().zip(&shard.security.listeners) {
         (shard.io).spawn(acceptor.clone().run(socket, listener.clone()));
@@ -89,9 +96,8 @@ impl<I: Io> Acceptor<I> {
     async fn admit(&self, socket: I::Socket, mut peer: Peer) {
         let shard = &self.clients.shard;
         let configs = shard.with_image(|image| configs_of_broker(image, shard.broker));
-        let budget = (shard.budgets.connections).saturating_mul(self.clients.loads.len());
         let of_memory = Limit {
-            connections: pressure::reduced(budget),
+            connections: self.memory_limit(&peer.listener),
             remedy: "raise --memory",
         };
         let limit = self.capacity.min(of_memory).min(Limit {
@@ -116,6 +122,20 @@ impl<I: Io> Acceptor<I> {
             }
             Admission::Refuse => self.overflow.take(socket, peer, None).await,
         }
+    }
+
+    /// The connections that the memory allows. Pressure spares a separate inter-broker listener.
+    fn memory_limit(&self, listener: &Listener) -> usize {
+        let shard = &self.clients.shard;
+        let budget = (shard.budgets.connections).saturating_mul(self.clients.loads.len());
+        let first = pressure::is_high()
+            .then(|| (self.count_at_pressure.get()).unwrap_or_else(|| count(&self.clients)));
+        self.count_at_pressure.set(first);
+        let security = &shard.security;
+        let is_exempt = security.listeners.len() > 1 && listener.name == security.inter_broker.name;
+        first.filter(|_| !is_exempt).map_or(budget, |first| {
+            (first + CONNECTIONS_UNDER_PRESSURE).clamp(pressure::reduced(budget), budget)
+        })
     }
 }
 

@@ -93,15 +93,35 @@ impl MemoryBudget {
 
     /// Takes `bytes` bytes of the budget, or nothing if it has not that many left.
     pub fn try_charge(&self, bytes: usize) -> Option<Charge> {
-        let mut charge = Charge {
+        let mut charge = self.empty_charge();
+        charge.resize(bytes).then_some(charge)
+    }
+
+    /// As [`MemoryBudget::try_charge`], whatever the memory pressure. It is for a caller that holds
+    /// another charge of this budget, which alone could fill the reduced budget on every attempt.
+    pub fn try_charge_again(&self, bytes: usize) -> Option<Charge> {
+        let mut charge = self.empty_charge();
+        charge.resize_under(bytes, || false).then_some(charge)
+    }
+
+    fn empty_charge(&self) -> Charge {
+        Charge {
             ledger: Arc::clone(&self.0),
             bytes: 0,
-        };
-        charge.resize(bytes).then_some(charge)
+        }
     }
 }
 
 impl Ledger {
+    fn is_half_full(&self, is_pressure_high: bool) -> bool {
+        let limit = if is_pressure_high {
+            self.reduced_bytes
+        } else {
+            self.bytes_max
+        };
+        self.charged.load(Ordering::Relaxed) > limit / 2
+    }
+
     #[inline]
     fn left(&self, charged: usize, is_pressure_high: impl FnOnce() -> bool) -> usize {
         if charged > self.reduced_bytes && is_pressure_high() {
@@ -121,13 +141,18 @@ impl Charge {
         self.ledger.shortages.load(Ordering::Relaxed)
     }
 
-    /// Whether more than half of its budget is in use.
+    /// Whether more than half of what its budget allows at the moment is in use.
     pub fn is_under_pressure(&self) -> bool {
-        self.ledger.charged.load(Ordering::Relaxed) > self.ledger.bytes_max / 2
+        self.ledger.is_half_full(pressure::is_high())
     }
 
     /// Makes it a charge of `bytes` bytes. False, and nothing changes, if the budget has not that many more left.
     pub fn resize(&mut self, bytes: usize) -> bool {
+        self.resize_under(bytes, pressure::is_high)
+    }
+
+    #[inline]
+    fn resize_under(&mut self, bytes: usize, is_pressure_high: impl Fn() -> bool) -> bool {
         let charged = &self.ledger.charged;
         if bytes < self.bytes {
             charged.fetch_sub(self.bytes - bytes, Ordering::SeqCst);
@@ -135,7 +160,7 @@ impl Charge {
         } else if bytes > self.bytes {
             let more = bytes - self.bytes;
             let taken = charged.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |charged| {
-                (more <= self.ledger.left(charged, pressure::is_high)).then(|| charged + more)
+                (more <= self.ledger.left(charged, &is_pressure_high)).then(|| charged + more)
             });
             if taken.is_err() {
                 return false;
@@ -207,6 +232,16 @@ mod tests {
         assert_eq!(left(MemoryBudget::elastic(100)), [100, 75, 0]);
         assert_eq!(left(MemoryBudget::new(100)), [100, 75, 74]);
         assert_eq!(MemoryBudget::elastic(100).0.left(26, || false), 74);
+    }
+
+    #[test]
+    fn a_reduced_budget_is_half_full_before_it_refuses() {
+        let budget = MemoryBudget::elastic(100);
+        let _charge = budget.try_charge(13).expect("there is room");
+        assert_eq!(
+            [false, true].map(|it| budget.0.is_half_full(it)),
+            [false, true]
+        );
     }
 
     #[test]

@@ -111,7 +111,7 @@ impl AnswerMemory {
 
     /// Charges memory that an answer keeps beside its records.
     pub fn charge(&self, bytes: usize) -> Option<Charge> {
-        let charge = self.copied.try_charge(bytes);
+        let charge = self.copied.try_charge_again(bytes);
         if charge.is_none() {
             self.note_shortage();
         }

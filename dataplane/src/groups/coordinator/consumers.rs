@@ -22,8 +22,10 @@ impl<I: Io> Coordinator<I> {
             return self.refuse_beat(name, ticket);
         }
         let (config, image) = (self.consumer_config(name), self.metadata.image());
-        let beaten = self.step(name, |group, now| {
-            group.beat(now, ticket, beat, &config, &image)
+        let beaten = self.check_pressure(name).and_then(|()| {
+            self.step(name, |group, now| {
+                group.beat(now, ticket, beat, &config, &image)
+            })
         });
         if let Err(error) = beaten {
             self.answer_beat(ticket, Err(error));

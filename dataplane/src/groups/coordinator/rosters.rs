@@ -215,6 +215,7 @@ impl<I: Io> Coordinator<I> {
         {
             return Err(ErrorCode::GroupIdNotFound);
         }
+        self.check_pressure(name)?;
         if !self.has_room_for(name) {
             return Err(ErrorCode::GroupMaxSizeReached);
         }
