@@ -5,7 +5,8 @@ use wire::messages::api_versions::ApiVersionsRequest;
 use wire::messages::produce::ProduceResponse;
 use wire::{ApiKey, Reader, ResponseHeader, Writer};
 
-use crate::connection::{Sender, encode_request};
+use kafka_client::connection::Sender;
+use kafka_client::request::encode_request;
 use crate::topic::check;
 
 /// Fails unless the answer is the one that is due and every partition took its batch.

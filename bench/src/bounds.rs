@@ -9,7 +9,7 @@ use wire::messages::list_offsets::{
 };
 use wire::{ApiKey, Array};
 
-use crate::connection::Connection;
+use kafka_client::connection::Connection;
 use crate::topic::{Refusal, check};
 
 const POLLS_MAX: usize = 100;

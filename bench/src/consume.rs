@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::bounds::{self, Bounds};
 use crate::clock::now;
-use crate::connection::Connection;
+use kafka_client::connection::Connection;
 use crate::fetch::{FetchLimits, Fetched, Fetcher};
 use crate::meter::{Meter, Output};
 use crate::run::{Limits, Run};

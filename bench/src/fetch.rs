@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use wire::{ApiKey, Array, Batch, BatchError, ErrorCode, Reader, Records, Writer};
 
-use crate::connection::Connection;
+use kafka_client::connection::Connection;
 use crate::topic::{Topic, check};
 
 /// Asks for no fetch session (KIP-227).

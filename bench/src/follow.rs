@@ -11,7 +11,7 @@ use wire::{Batch, RecordIter};
 use crate::bounds;
 use crate::clock::now;
 use crate::codec;
-use crate::connection::Connection;
+use kafka_client::connection::Connection;
 use crate::fetch::{FetchLimits, Fetched, Fetcher};
 use crate::run::{Run, latency_histogram};
 use crate::shares::Share;

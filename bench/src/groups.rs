@@ -15,7 +15,8 @@ use wire::messages::offset_fetch::{
 };
 use wire::{ApiKey, Array, EncodeError, ErrorCode, Reader, Writer};
 
-use crate::connection::{Connection, encode_request};
+use kafka_client::connection::Connection;
+use kafka_client::request::encode_request;
 use crate::topic::{Refusal, check};
 
 /// The last versions that ask for a single group.

@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use wire::{ApiKey, Reader, Writer};
 
-use crate::connection::Connection;
+use kafka_client::connection::Connection;
 use crate::topic::check;
 
 /// A broker remembers this many batches of a producer in each partition, so no more may be unanswered.

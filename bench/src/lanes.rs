@@ -9,7 +9,7 @@ use wire::{ApiKey, Array, BATCH_HEADER_BYTES, BatchBuilder, Records, Splice, Wri
 
 use crate::clock;
 use crate::codec::{Codec, compress};
-use crate::connection::encode_request;
+use kafka_client::request::encode_request;
 use crate::filler::Filler;
 use crate::idempotence::{ProducerId, sequence_after};
 use crate::stamp::{STAMP_BYTES, Stamp, random_stream};

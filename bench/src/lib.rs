@@ -59,18 +59,10 @@ pub mod verify;
 pub mod window;
 pub mod workload;
 
-// Releases had these modules here.
-pub use kafka_client::{client_id, clock, versions};
-
-/// The connections of the client crate.
-pub mod connection {
-    pub use kafka_client::connection::{Connection, Frames, Sender, connect, within};
-    pub use kafka_client::request::encode_request;
-}
-
 use std::future::Future;
 
 use anyhow::Context;
+use kafka_client::{client_id, clock, versions};
 
 pub const CLIENT_ID: &str = "millrace-bench";
 

@@ -12,7 +12,7 @@ use futures::future::try_join;
 use wire::{ApiKey, Reader, ResponseHeader};
 
 use crate::clock::now;
-use crate::connection::{Connection, Frames, Sender};
+use kafka_client::connection::{Connection, Frames, Sender};
 use crate::groups::{self, Commit};
 use crate::meter::{Meter, Output};
 use crate::open::schedule::Schedule;

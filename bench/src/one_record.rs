@@ -7,7 +7,7 @@ use wire::messages::produce::{
 use wire::{ApiKey, Array, BatchBuilder, Reader, Records, Writer};
 
 use crate::clock;
-use crate::connection::Connection;
+use kafka_client::connection::Connection;
 use crate::topic::{self, Topic};
 
 const ACKS_ALL: i16 = -1;

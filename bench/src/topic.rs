@@ -11,7 +11,7 @@ use wire::messages::delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
 use wire::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use wire::{ApiKey, Array, ErrorCode, Uuid};
 
-use crate::connection::Connection;
+use kafka_client::connection::Connection;
 
 use crate::versions::{TOPIC_NAME_VERSION_MAX, Versions};
 pub use kafka_client::error::Refusal;

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 
 use crate::codec::Codec;
-use crate::connection::Connection;
+use kafka_client::connection::Connection;
 use crate::idempotence::IN_FLIGHT_MAX;
 use crate::keys::Keys;
 use crate::lanes::Acks;

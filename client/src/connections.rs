@@ -19,7 +19,6 @@ pub const RESOURCE_TYPE: i8 = 101;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ConnectionInfo {
     /// Unique in one process of one broker.
     pub id: u64,

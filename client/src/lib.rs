@@ -13,7 +13,6 @@ pub mod client_id;
 pub mod clock;
 pub mod configs;
 pub mod connection;
-#[doc(hidden)]
 pub mod connections;
 pub mod error;
 pub mod groups;
@@ -22,7 +21,6 @@ mod loggers;
 pub mod metadata;
 mod offset_deletion;
 pub mod offsets;
-#[doc(hidden)]
 pub mod overrides;
 mod properties;
 mod quotas;

@@ -1,6 +1,6 @@
 //! Runs the handlers on this controller's Raft groups.
 
-use crate::command::{ExtraMetaCommand, ExtraOffsetsCommand, MetaCommand, OffsetsCommand};
+use crate::command::{MetaCommand, OffsetsCommand};
 use crate::handlers::{Backend, HandlerState, RaftGroup};
 use crate::member::node_of;
 use crate::meta::MetaState;
@@ -62,18 +62,7 @@ impl Backend for Arc<Node> {
         self.meta.propose(command).await
     }
 
-    async fn propose_extra(&self, command: &ExtraMetaCommand) -> Result<Response, ControlError> {
-        self.meta.propose(command).await
-    }
-
     async fn propose_offsets(&self, command: &OffsetsCommand) -> Result<Response, ControlError> {
-        self.offsets.propose(command).await
-    }
-
-    async fn propose_extra_offsets(
-        &self,
-        command: &ExtraOffsetsCommand,
-    ) -> Result<Response, ControlError> {
         self.offsets.propose(command).await
     }
 

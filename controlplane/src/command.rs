@@ -6,7 +6,7 @@
 mod pruning;
 
 pub(crate) use self::pruning::IdRank;
-pub use self::pruning::{ExtraOffsetsCommand, IdPruning};
+pub use self::pruning::IdPruning;
 use control_api::backup::BackupChange;
 use control_api::balancing::AutomaticMove;
 use control_api::codec::{self, Format};
@@ -162,6 +162,10 @@ pub enum MetaCommand {
         name: String,
         topics: Vec<NewMirroredTopic>,
     },
+    /// Nothing can be committed between these fences, so no replica stops being a holder.
+    FenceBrokers(Vec<RegisteredBroker>),
+    /// Replaces the lists of brokers that new partitions avoid.
+    AvoidBrokers(AvoidedBrokers),
 }
 
 formats! {
@@ -202,6 +206,8 @@ formats! {
         232 ChangeBackup(BackupChange),
         158 ChangeMirror { name: String, change: MirrorChange },
         159 AddMirroredTopics { name: String, topics: Vec<NewMirroredTopic> },
+        174 FenceBrokers(Vec<RegisteredBroker>),
+        175 AvoidBrokers(AvoidedBrokers),
     }
 }
 
@@ -250,6 +256,7 @@ impl Command for MetaCommand {
             MetaCommand::ChangeMirror { .. } | MetaCommand::AddMirroredTopics { .. } => {
                 Level::MIRRORS
             }
+            MetaCommand::FenceBrokers(_) | MetaCommand::AvoidBrokers(_) => Level::PARTIAL_FAILURES,
         }
     }
 
@@ -261,16 +268,6 @@ impl Command for MetaCommand {
     }
 }
 
-/// The commands of `meta` from feature level 11 on. [`MetaCommand`] is released and cannot grow.
-#[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
-pub enum ExtraMetaCommand {
-    /// Nothing can be committed between these fences, so no replica stops being a holder.
-    FenceBrokers(Vec<RegisteredBroker>),
-    /// Replaces the lists of brokers that new partitions avoid.
-    AvoidBrokers(AvoidedBrokers),
-}
-
 /// What the balancer knows that matters for the placement of new partitions.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct AvoidedBrokers {
@@ -278,32 +275,6 @@ pub struct AvoidedBrokers {
     pub(crate) unfit: Vec<BrokerId>,
     /// They have much more than their share of the bytes or the traffic.
     pub(crate) loaded: Vec<BrokerId>,
-}
-
-formats! {
-    enum ExtraMetaCommand {
-        174 FenceBrokers(Vec<RegisteredBroker>),
-        175 AvoidBrokers(AvoidedBrokers),
-    }
-}
-
-impl ExtraMetaCommand {
-    /// Whether an entry of the `meta` log has one of these commands.
-    pub(crate) fn is_in(entry: &[u8]) -> bool {
-        Self::KINDS.iter().any(|it| entry.first() == Some(&it.kind))
-    }
-}
-
-impl Command for ExtraMetaCommand {
-    fn level(&self) -> Level {
-        Level::PARTIAL_FAILURES
-    }
-}
-
-impl Command for ExtraOffsetsCommand {
-    fn level(&self) -> Level {
-        Level::PACKED_IDS
-    }
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -334,6 +305,8 @@ pub enum OffsetsCommand {
     ChangeTransactions(Vec<TransactionChange>),
     ChangeShares(Vec<ShareChange>),
     ImportOffsets(Vec<ImportedOffsets>),
+    /// The response is the number of removed ids, as a `u64`.
+    PruneIds(IdPruning),
 }
 
 formats! {
@@ -354,6 +327,7 @@ formats! {
         169 ChangeTransactions(Vec<TransactionChange>),
         170 ChangeShares(Vec<ShareChange>),
         171 ImportOffsets(Vec<ImportedOffsets>),
+        172 PruneIds(IdPruning),
     }
 }
 
@@ -377,6 +351,7 @@ impl Command for OffsetsCommand {
             OffsetsCommand::ExpireUnsubscribed(_) => Level::SECTIONS,
             OffsetsCommand::ChangeShares(_) => Level::SHARE_GROUPS,
             OffsetsCommand::ImportOffsets(_) => Level::MIRRORS,
+            OffsetsCommand::PruneIds(_) => Level::PACKED_IDS,
             OffsetsCommand::ChangeTransactions(changes) => {
                 let levels = changes.iter().map(|change| match packing::packs(change) {
                     true => Level::PACKED_IDS,

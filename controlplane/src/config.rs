@@ -38,7 +38,6 @@ pub struct NodeConfig {
 
 /// The settings that have defaults.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct NodeOptions {
     /// The most series in each metric that is by partition, or by group and topic.
     pub metrics_series_max: usize,

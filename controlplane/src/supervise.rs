@@ -2,7 +2,7 @@
 
 use crate::admission;
 use crate::clock::wall_clock_ms;
-use crate::command::{Expiry, ExtraMetaCommand, MetaCommand, OffsetsCommand, RegisteredBroker};
+use crate::command::{Expiry, MetaCommand, OffsetsCommand, RegisteredBroker};
 use crate::group::Group;
 use crate::handlers::Handlers;
 use crate::levels;
@@ -195,14 +195,11 @@ async fn bootstrap(node: &Node) {
 }
 
 async fn fence(node: &Node, brokers: &[RegisteredBroker]) {
-    let proposed = match brokers {
-        [broker] => node.meta.propose(&MetaCommand::FenceBroker(*broker)).await,
-        _ => {
-            let command = ExtraMetaCommand::FenceBrokers(brokers.to_vec());
-            node.meta.propose(&command).await
-        }
+    let command = match brokers {
+        [broker] => MetaCommand::FenceBroker(*broker),
+        _ => MetaCommand::FenceBrokers(brokers.to_vec()),
     };
-    if proposed.is_err() {
+    if node.meta.propose(&command).await.is_err() {
         return sleep(FAILURE_PAUSE).await;
     }
     for broker in brokers {

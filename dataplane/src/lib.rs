@@ -15,7 +15,6 @@
 //! shard       what the tasks of a thread share, and what threads ask each other
 //! messages    requests to the group and transaction coordinators
 //! settings    the flags that shards read
-//! released    re-exports of the internal crates: partition, groups, net, log and base
 //! ```
 //! Each module imports only those below it. All but the broker and the control link is written against the [`io::Io`] trait, so that
 //! the simulator can run it.
@@ -27,7 +26,6 @@ pub mod groups;
 pub mod handlers;
 pub mod messages;
 pub mod mirror;
-mod released;
 pub mod replica;
 pub mod request;
 pub mod server;
@@ -37,4 +35,7 @@ mod share;
 mod tiering;
 pub mod transactions;
 
-pub use released::{connection, io, limits, log, metrics, partition, security, task};
+pub use dataplane_base::{io, limits, metrics, task};
+pub use dataplane_log::log;
+pub use dataplane_net::{connection, security};
+pub use dataplane_partition::partition;

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use serde_json::Value;
 
 use super::Target;
-use crate::connection::Connection;
+use kafka_client::connection::Connection;
 use crate::topic;
 
 /// Commands that write: every run gets a topic of its own, which is deleted behind it, so that no run meets the data of another.

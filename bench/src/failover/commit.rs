@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 
 use super::ask_any;
 use super::timeline::Timeline;
-use crate::connection::Connection;
+use kafka_client::connection::Connection;
 use crate::groups::{self, Commit};
 
 const PARTITION: i32 = 0;

@@ -26,7 +26,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use monoio::time::sleep;
 
 use crate::clock::now;
-use crate::connection::Connection;
+use kafka_client::connection::Connection;
 use crate::topic;
 use commit::Committer;
 use process::{Restart, Victim};

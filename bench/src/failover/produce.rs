@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 
 use super::timeline::Timeline;
 use super::{ask_any, read_back};
-use crate::connection::Connection;
+use kafka_client::connection::Connection;
 use crate::one_record;
 use crate::stamp::Stamp;
 use crate::topic::{self, Topic};

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use wire::{Batch, RecordIter};
 
 use crate::bounds::bounds;
-use crate::connection::Connection;
+use kafka_client::connection::Connection;
 use crate::fetch::{FetchLimits, Fetched, Fetcher};
 use crate::stamp::Stamp;
 use crate::topic::Topic;

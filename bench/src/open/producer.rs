@@ -10,7 +10,7 @@ use super::outbox::Outbox;
 use super::requests::{RequestWriter, Sent};
 use crate::answers::{check_answer, send_fence};
 use crate::bounds;
-use crate::connection::{Connection, Frames, Sender};
+use kafka_client::connection::{Connection, Frames, Sender};
 use crate::idempotence::ProducerId;
 use crate::lanes::Acks;
 use crate::run::Run;

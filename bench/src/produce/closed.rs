@@ -10,7 +10,7 @@ use super::Arguments;
 use crate::answers::{check_answer, send_fence};
 use crate::bounds;
 use crate::clock::now;
-use crate::connection::{Connection, Frames, Sender};
+use kafka_client::connection::{Connection, Frames, Sender};
 use crate::fetch::fetch_nothing;
 use crate::idempotence::ProducerId;
 use crate::keys::Chooser;

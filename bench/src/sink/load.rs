@@ -16,7 +16,7 @@ use super::{
     receive,
 };
 use crate::clock::now;
-use crate::connection::connect;
+use kafka_client::connection::connect;
 use crate::meter::{Meter, Output};
 use crate::open::schedule::Schedule;
 use crate::report::Report;

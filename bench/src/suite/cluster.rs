@@ -13,7 +13,7 @@ use rustix::fs::{Advice, fadvise};
 use super::children::{Core, Process, Program, remove};
 use super::lab::{Lab, Outcome, Running, settle};
 use crate::clock::now;
-use crate::connection::Connection;
+use kafka_client::connection::Connection;
 use crate::process::processor_seconds;
 use crate::topic;
 

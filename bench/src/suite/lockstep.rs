@@ -13,7 +13,7 @@ use super::callgrind::{self, Counts, parse_shard};
 use super::children::Program;
 use super::cluster::entries;
 use super::lab::Lab;
-use crate::connection::within;
+use kafka_client::connection::within;
 
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 const COMMAND_TIME_MAX: Duration = Duration::from_secs(60);

@@ -15,7 +15,8 @@ use super::cluster::Cluster;
 use super::lab::{Lab, progress};
 use super::rows::{IDLE_CONNECTION, IDLE_PARTITION, Row, Sample};
 use crate::bounds::wait_led;
-use crate::connection::{Connection, encode_request};
+use kafka_client::connection::Connection;
+use kafka_client::request::encode_request;
 use crate::topic;
 
 const CONNECTIONS: usize = 10_000;

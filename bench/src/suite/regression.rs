@@ -16,7 +16,7 @@ use super::lab::{Lab, progress, require_file};
 use super::lockstep::Lockstep;
 use super::shapes::{Load, SHAPES, Shape};
 use super::{build_of, empty_directory, print, write};
-use crate::connection::Connection;
+use kafka_client::connection::Connection;
 
 /// Each shape first sends one uncounted request for this many counted ones.
 const WARM_UP_DIVISOR: u32 = 10;

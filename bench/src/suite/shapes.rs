@@ -6,7 +6,7 @@ use wire::messages::produce::{
 };
 use wire::{ApiKey, Array, BatchBuilder, Compression, Reader, Records, Writer};
 
-use crate::connection::Connection;
+use kafka_client::connection::Connection;
 use crate::fetch::{FetchLimits, Fetched, Fetcher};
 use crate::filler::Filler;
 use crate::groups::{self, Commit};

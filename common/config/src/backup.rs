@@ -13,7 +13,6 @@ const INTERVAL_MS_MIN: u64 = 1_000;
 const RESTORING_INTERVAL_MS: u64 = 20_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct BackupConfig {
     /// `None` if the backup is paused, or there is none.
     pub interval_ms: Option<u64>,

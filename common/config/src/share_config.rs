@@ -6,7 +6,6 @@ use crate::topic_config::broker_value;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-#[doc(hidden)]
 pub const LOCK_DURATION_MS: &str = "share.record.lock.duration.ms";
 const BY_DURATION: &str = "by_duration:";
 
@@ -113,7 +112,6 @@ impl ShareConfig {
 }
 
 /// The lock durations that a group may choose. The ranges of the two keys keep it from being empty.
-#[doc(hidden)]
 pub fn lock_ms_bounds(of_broker: &BTreeMap<String, String>) -> RangeInclusive<u64> {
     let value = |name| number(broker_value(of_broker, name));
     value("group.share.min.record.lock.duration.ms")

@@ -402,7 +402,6 @@ pub fn is_reserved_topic(name: &str) -> bool {
 }
 
 /// It is in no table, so nobody can set it, and only a request that names it gets it.
-#[doc(hidden)]
 pub static HANDOVER_KEY: ConfigKey = string("mirror.handover", "", &[], None)
     .documented("The topic that this one is or was a copy of, and its cut.");
 

@@ -19,29 +19,20 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, reload};
 
 /// The crates that write most log lines. A word in `MILLRACE_LOG` that is neither a level nor one of these is probably a typing error.
-const CRATES: [&str; 8] = [
+const CRATES: [&str; 13] = [
     "control_api",
     "process_support",
     "controlplane",
     "dataplane",
+    "dataplane_base",
+    "dataplane_groups",
+    "dataplane_log",
+    "dataplane_net",
+    "dataplane_partition",
     "millrace",
     "openraft",
     "raft_log",
     "ring",
-];
-
-/// The modules of `dataplane` that an internal crate has now, wholly or in part.
-const MOVED_MODULES: [&str; 10] = [
-    "dataplane_base::io",
-    "dataplane_base::limits",
-    "dataplane_base::metrics",
-    "dataplane_base::task",
-    "dataplane_groups::groups",
-    "dataplane_groups::messages",
-    "dataplane_log::log",
-    "dataplane_net::connection",
-    "dataplane_net::security",
-    "dataplane_partition::partition",
 ];
 
 static QUEUE: OnceLock<OutputQueue> = OnceLock::new();
@@ -162,11 +153,7 @@ fn filter(value: &str, default: &str) -> (String, Option<String>) {
     if !directives.iter().any(|it| is_understood(it)) {
         directives.insert(0, default.to_owned());
     }
-    // Of two directives with one target the last wins, so the less specific origin goes first.
-    let mut origins = directives.clone();
-    origins.sort_by_key(|it| it.find('=').unwrap_or(it.len()));
-    let moved = origins.iter().filter_map(|it| after_move(it));
-    let filter = Vec::from_iter(moved.chain(directives)).join(",");
+    let filter = directives.join(",");
     match EnvFilter::try_new(&filter) {
         Ok(_) => (filter, problem),
         Err(_) => {
@@ -174,22 +161,6 @@ fn filter(value: &str, default: &str) -> (String, Option<String>) {
             (default.to_owned(), Some(problem))
         }
     }
-}
-
-/// The same directive for the present path of a module that releases had elsewhere.
-fn after_move(directive: &str) -> Option<String> {
-    let path = directive.strip_prefix("dataplane::")?;
-    if path.is_empty() || path.starts_with(['=', '[']) {
-        return Some(format!("dataplane_{path}"));
-    }
-    let whole_shard = path.strip_prefix("shard").filter(|it| !it.starts_with(':'));
-    if let Some(rest) = path.strip_prefix("shard::tiering").or(whole_shard) {
-        return Some(format!("dataplane::tiering{rest}"));
-    }
-    MOVED_MODULES.iter().find_map(|moved| {
-        let (name, module) = moved.split_once("::")?;
-        path.starts_with(module).then(|| format!("{name}::{path}"))
-    })
 }
 
 /// Translates the level names of Log4j, Python and syslog.
@@ -209,7 +180,6 @@ fn is_understood(directive: &str) -> bool {
         || directive.parse::<LevelFilter>().is_ok()
         || CRATES
             .iter()
-            .chain(&MOVED_MODULES)
             .any(|name| name.starts_with(directive))
 }
 
@@ -260,28 +230,7 @@ mod tests {
             ("WARNING", "warn", false),
             ("warn, dataplane = Warning", "warn,dataplane=warn", false),
             ("dataplane", "dataplane", false),
-            (
-                "dataplane::log::journal=debug",
-                "dataplane_log::log::journal=debug,dataplane::log::journal=debug",
-                false,
-            ),
-            (
-                "dataplane::shard::tiering=off",
-                "dataplane::tiering=off,dataplane::shard::tiering=off",
-                false,
-            ),
-            (
-                "dataplane::shard=off",
-                "dataplane::tiering=off,dataplane::shard=off",
-                false,
-            ),
-            (
-                "dataplane::shard::tiering=info,dataplane::shard=off",
-                "dataplane::tiering=off,dataplane::tiering=info,\
-                 dataplane::shard::tiering=info,dataplane::shard=off",
-                false,
-            ),
-            ("dataplane::=off", "dataplane_=off,dataplane::=off", false),
+            ("dataplane::replica=debug", "dataplane::replica=debug", false),
             ("dataplane_net", "dataplane_net", false),
             ("inf0", "info,inf0", true),
             ("debug,other", "debug,other", true),

@@ -262,7 +262,6 @@ impl ControlClient {
     }
 
     /// A controller from before feature level 11 closes the connection.
-    #[doc(hidden)]
     pub async fn inspect(
         &self,
         address: &str,

@@ -154,7 +154,6 @@ pub fn write_archive<T: Encode>(tag: Tag, level: Level, bytes: Vec<u8>, value: &
 }
 
 /// Appends what stands before an archive.
-#[doc(hidden)]
 pub fn write_tag(tag: Tag, level: Level, mut bytes: Vec<u8>) -> Vec<u8> {
     match level == Level::TRIAL {
         true => {

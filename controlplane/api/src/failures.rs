@@ -3,10 +3,8 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// A text of [`FailureKind::ObjectStore`] that goes on with one word, a colon and the finding.
-#[doc(hidden)]
 pub const BACKUP_PREFIX: &str = "backup ";
 /// A text of [`FailureKind::ObjectStore`] about a store that works but gives no guarantee.
-#[doc(hidden)]
 pub const UNRELIABLE_STORE_PREFIX: &str = "unreliable: ";
 
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

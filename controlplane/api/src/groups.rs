@@ -9,8 +9,6 @@ pub mod parts;
 pub mod roster;
 pub mod topology;
 
-/// Releases had it here.
-pub use topic_pattern as pattern;
 
 use self::as_list::AsList;
 use self::parts::{ConsumersUpdate, GenerationAmendment};

@@ -36,7 +36,6 @@ const LAG_BYTES: TopicId = TopicId([0xfe; 16]);
 
 /// Where a reversed partition's own records end, and the copy of the other cluster's begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Rewind {
     pub offset: i64,
     /// The first leader epoch of the copy.
@@ -50,7 +49,6 @@ impl MirroredTopic {
         self.last_epochs.get(&(partition | CUT)).copied()
     }
 
-    #[doc(hidden)]
     pub fn set_cut(&mut self, partition: u32, cut: LastEpoch) {
         if self.last_epochs.remove(&(partition | PROMOTION)).is_some() {
             self.last_epochs.insert(partition | CUT, cut);
@@ -58,13 +56,11 @@ impl MirroredTopic {
     }
 
     /// The partitions whose cut is not reported yet, each with the leader epoch that starts there.
-    #[doc(hidden)]
     pub fn awaited_cuts(&self) -> impl Iterator<Item = (u32, LeaderEpoch)> {
         let awaited = self.last_epochs.range(PROMOTION..REWIND);
         awaited.map(|(key, it)| (key & !PROMOTION, LeaderEpoch(it.source_epoch)))
     }
 
-    #[doc(hidden)]
     pub fn await_cut(&mut self, partition: u32, epoch: LeaderEpoch) {
         let entry = LastEpoch {
             end: -1,
@@ -73,7 +69,6 @@ impl MirroredTopic {
         self.last_epochs.insert(partition | PROMOTION, entry);
     }
 
-    #[doc(hidden)]
     pub fn rewind(&self, partition: u32) -> Option<Rewind> {
         let entry = self.last_epochs.get(&(partition | REWIND))?;
         Some(Rewind {
@@ -82,7 +77,6 @@ impl MirroredTopic {
         })
     }
 
-    #[doc(hidden)]
     pub fn set_rewind(&mut self, partition: u32, offset: i64, epoch: LeaderEpoch) {
         let entry = LastEpoch {
             end: offset,
@@ -97,12 +91,10 @@ impl MirroredTopic {
     }
 
     /// Whether a reversal has made the topic read-only, and has not rewound it yet.
-    #[doc(hidden)]
     pub fn is_frozen(&self) -> bool {
         self.first_offsets.contains_key(&REWIND)
     }
 
-    #[doc(hidden)]
     pub fn freeze(&mut self) {
         self.first_offsets.insert(REWIND, 0);
     }
@@ -110,7 +102,6 @@ impl MirroredTopic {
 
 /// One step of turning a topic into the copy of its former copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Reversal {
     /// Makes the topic read-only.
     Freeze,
@@ -119,7 +110,6 @@ pub enum Reversal {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RewindPoint {
     pub offset: i64,
     /// The other cluster's leader epoch of the record before it, or -1.
@@ -177,7 +167,6 @@ impl MirrorChange {
         }
     }
 
-    #[doc(hidden)]
     pub fn alteration(&self) -> Option<&MirrorDefinition> {
         match self {
             MirrorChange::Create {
@@ -204,7 +193,6 @@ impl Progress {
         self.lags.iter().find(|it| it.0 == LAG_BYTES).map(|it| it.1)
     }
 
-    #[doc(hidden)]
     pub fn add_totals(&mut self, seconds: u64, bytes: Option<u64>) {
         self.lags.push((LAG_SECONDS, seconds));
         self.lags.extend(bytes.map(|it| (LAG_BYTES, it)));
@@ -215,7 +203,6 @@ impl Progress {
 ///
 /// Its text is `SOURCE_ID STATE CURRENT_MS PARTITION:OFFSET:EPOCH...`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Handover {
     pub source_id: TopicId,
     /// Also true after a rollback.

@@ -5,7 +5,6 @@
 use rkyv::{Archive, Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Inspection {
     Disk,
     Owners,
@@ -15,7 +14,6 @@ pub enum Inspection {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub enum Inspected {
     Disk(DiskState),
     /// The largest first.
@@ -26,7 +24,6 @@ pub enum Inspected {
 
 /// What the metadata says about the object store.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StoreState {
     /// The number of the newest snapshot, which may still be on its way. 0 without a store.
     pub snapshot: u64,
@@ -35,7 +32,6 @@ pub struct StoreState {
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LogLevel {
     pub logger: String,
     /// `None` restores the level that the process was started with.
@@ -49,7 +45,6 @@ impl LogLevel {
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DiskState {
     pub available_bytes: u64,
     pub reserve_bytes: u64,
@@ -60,7 +55,6 @@ pub struct DiskState {
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StateOwner {
     /// Principal, group or transactional id.
     pub kind: String,

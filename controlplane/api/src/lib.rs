@@ -3,7 +3,6 @@
 //! The data plane depends on this crate, never on the controller. Everything here is archived with rkyv and read with
 //! checked access.
 
-#[doc(hidden)]
 pub mod audit;
 pub mod backup;
 pub mod balancing;
@@ -21,9 +20,7 @@ pub mod handshake;
 pub mod heartbeat;
 pub mod ids;
 pub mod image;
-#[doc(hidden)]
 pub mod in_place;
-#[doc(hidden)]
 pub mod inspection;
 pub mod isolation;
 pub mod latency;
@@ -33,10 +30,8 @@ pub mod map;
 pub mod message;
 pub mod metadata_stream;
 pub mod mirror;
-#[doc(hidden)]
 pub mod offsets_export;
 pub mod offsets_topic;
-#[doc(hidden)]
 pub mod owners;
 pub mod partitions;
 pub mod recovery;
@@ -49,7 +44,6 @@ pub mod sections;
 pub mod secured;
 pub mod security;
 pub mod share;
-#[doc(hidden)]
 pub mod share_delta;
 pub mod storage_health;
 pub mod stored_image;
@@ -59,8 +53,3 @@ pub mod tls;
 pub mod topic_config;
 pub mod transactions;
 
-// Releases had these modules here.
-pub use config_tables::{
-    config_key, connection_limits, group_config, kafka_settings, throttled_replicas,
-};
-pub use process_support::{host_memory, logging, parse, printable, process, scrapers};

@@ -17,7 +17,6 @@ const ABORT_FLAGS: u32 = SHARE_START_FLAG | COMMIT_FLAG;
 
 /// A call of one export. The caller chooses a random token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ExportStep {
     /// The leader keeps its current state for the pages, until another export begins.
     Begin { token: u64 },
@@ -47,7 +46,6 @@ impl ExportStep {
 
 /// An entry of a page that is no committed offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ExtraEntry {
     /// The start offset of a share group.
     ShareStart { partition: PartitionId, start: i64 },

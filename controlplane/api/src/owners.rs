@@ -11,14 +11,12 @@ const REPORT_EPOCH: i32 = i32::MIN;
 const NAME_BYTES_MAX: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Subject<'a> {
     Group(&'a str),
     TransactionalId(&'a str),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct OwnerReport<'a> {
     pub subject: Subject<'a>,
     pub principal: &'a str,

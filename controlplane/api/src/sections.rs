@@ -44,14 +44,12 @@ struct SectionEntry<Bytes> {
 }
 
 /// As [`Sections`] for reading, without a copy of the archives.
-#[doc(hidden)]
 pub struct BorrowedSections<'a> {
     input: &'a [u8],
     entries: Vec<SectionEntry<UnreadBytes>>,
 }
 
 /// What state is decoded from.
-#[doc(hidden)]
 pub trait SectionSource {
     /// See [`Sections::take`].
     fn take<T: Decode + Default>(&mut self, id: SectionId) -> Result<T, CodecError>;
@@ -97,7 +95,6 @@ impl<'a> BorrowedSections<'a> {
 
 impl Sections {
     /// Appends the archive of all sections. The result reuses the buffer of the largest one.
-    #[doc(hidden)]
     pub fn append_to(self, mut bytes: Vec<u8>) -> Vec<u8> {
         let mut entries = Vec::with_capacity(self.0.len());
         for mut section in self.0 {

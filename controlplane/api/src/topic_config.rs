@@ -1,8 +1,7 @@
-//! The check of a new topic's name. Releases had the config tables here, so they are re-exported.
+//! The check of a new topic's name.
 
 use crate::message::ControlError;
-
-pub use config_tables::topic_config::*;
+use config_tables::topic_config::is_reserved_topic;
 
 /// Rejects a reserved name for a new topic, with Kafka's error for `__cluster_metadata`.
 pub fn check_not_reserved(name: &str) -> Result<(), ControlError> {

@@ -2,7 +2,6 @@
 
 pub mod calls;
 pub mod config;
-#[doc(hidden)]
 pub mod packing;
 pub mod record;
 

@@ -7,7 +7,7 @@ mod loads;
 mod scenarios;
 
 use super::{Monitor, Round};
-use crate::command::{ExtraMetaCommand, MetaCommand};
+use crate::command::{MetaCommand};
 use crate::meta::MetaState;
 use control_api::balancing::{
     AutomaticMove, BalancerStatus, DiskUse, MoveReason, Obstacle, ShardReport,
@@ -215,9 +215,9 @@ impl Cluster {
         monitor.finish_round((self.index, self.now), round.progress, round.status.clone());
         self.status = round.status;
         if self.state.feature_level() >= Level::PARTIAL_FAILURES {
-            let command = ExtraMetaCommand::AvoidBrokers(round.avoided);
+            let command = MetaCommand::AvoidBrokers(round.avoided);
             self.state
-                .apply_extra(self.state.image().position(), &command);
+                .apply(self.state.image().position(), &command);
         }
         round.moves
     }

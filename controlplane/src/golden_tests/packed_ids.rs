@@ -1,7 +1,7 @@
 //! Samples of packed transactional ids and of inspections, both from feature level 11.
 
 use super::transactions;
-use crate::command::{ExtraOffsetsCommand, OffsetsCommand};
+use crate::command::{OffsetsCommand};
 use crate::offsets::OffsetsState;
 use control_api::inspection::{DiskState, Inspected, Inspection, LogLevel, StateOwner, StoreState};
 use control_api::level::Level;
@@ -45,9 +45,9 @@ pub(super) fn state() -> OffsetsState {
     state
 }
 
-pub(super) fn prunings() -> Vec<ExtraOffsetsCommand> {
+pub(super) fn prunings() -> Vec<OffsetsCommand> {
     let plan = state().packed_ids().plan(1_700_000_000_000, 0);
-    Vec::from_iter(plan.into_iter().map(ExtraOffsetsCommand::PruneIds))
+    Vec::from_iter(plan.into_iter().map(OffsetsCommand::PruneIds))
 }
 
 pub(super) fn inspections() -> Vec<Inspection> {

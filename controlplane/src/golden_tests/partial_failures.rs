@@ -1,15 +1,15 @@
 //! Samples of the commands and the state of feature level 11.
 
 use super::values::registered;
-use crate::command::ExtraMetaCommand;
+use crate::command::MetaCommand;
 use crate::meta::MetaState;
 
 pub(super) const STATE: &str = "state-MetaState-PartialFailures.6";
 
-pub(super) fn commands() -> Vec<ExtraMetaCommand> {
+pub(super) fn commands() -> Vec<MetaCommand> {
     vec![
-        ExtraMetaCommand::FenceBrokers(vec![registered()]),
-        ExtraMetaCommand::AvoidBrokers(state().avoided_brokers().clone()),
+        MetaCommand::FenceBrokers(vec![registered()]),
+        MetaCommand::AvoidBrokers(state().avoided_brokers().clone()),
     ]
 }
 

@@ -2,7 +2,7 @@
 
 use super::{Backend, Handlers, RaftGroup};
 use crate::balance::{Monitor, Round};
-use crate::command::{ExtraMetaCommand, MetaCommand};
+use crate::command::{MetaCommand};
 use crate::meta::MetaState;
 use control_api::balancing::AutomaticMove;
 use control_api::calls::{DescribeBalancer, Handler, Outcome, ReportLoad, Results, SetManualTopic};
@@ -79,8 +79,8 @@ impl<B: Backend> Handlers<B> {
         {
             let bad_or_full = Vec::from_iter(round.avoided.unfit.iter().map(|id| id.0));
             let loaded = Vec::from_iter(round.avoided.loaded.iter().map(|id| id.0));
-            let command = ExtraMetaCommand::AvoidBrokers(round.avoided);
-            if self.0.propose_extra(&command).await.is_ok() {
+            let command = MetaCommand::AvoidBrokers(round.avoided);
+            if self.0.propose_meta(&command).await.is_ok() {
                 info!(
                     ?bad_or_full,
                     ?loaded,

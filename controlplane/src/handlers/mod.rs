@@ -27,7 +27,7 @@ use self::metrics::HandlerMetrics;
 use crate::admission::{PendingGrowth, ReportedOwners};
 use crate::balance::Monitor;
 use crate::clock_tracker::ClockTracker;
-use crate::command::{ExtraMetaCommand, ExtraOffsetsCommand, MetaCommand, OffsetsCommand};
+use crate::command::{MetaCommand, OffsetsCommand};
 use crate::lags::LogEnds;
 use crate::limits::{GROUP_PAGE_BYTES, GROUPS_PER_ANSWER_MAX, TRANSACTION_PAGE_BYTES};
 use crate::meta::MetaState;
@@ -69,22 +69,10 @@ pub trait Backend {
         &self,
         command: &MetaCommand,
     ) -> impl Future<Output = Result<Response, ControlError>>;
-    fn propose_extra(
-        &self,
-        _command: &ExtraMetaCommand,
-    ) -> impl Future<Output = Result<Response, ControlError>> {
-        async { Err(ControlError::UnsupportedVersion) }
-    }
     fn propose_offsets(
         &self,
         command: &OffsetsCommand,
     ) -> impl Future<Output = Result<Response, ControlError>>;
-    fn propose_extra_offsets(
-        &self,
-        _command: &ExtraOffsetsCommand,
-    ) -> impl Future<Output = Result<Response, ControlError>> {
-        async { Err(ControlError::UnsupportedVersion) }
-    }
 
     fn raft_status(&self, group: RaftGroup) -> RaftGroupStatus;
     fn quorum(&self, group: RaftGroup) -> QuorumStatus;

@@ -1,15 +1,15 @@
 //! The leader's removal of packed transactional ids.
 
 use super::{Backend, Handlers, RaftGroup};
-use crate::command::ExtraOffsetsCommand;
+use crate::command::OffsetsCommand;
 use crate::limits::MEMORY_PER_PACKED_BYTE;
+use control_api::calls::Reply;
 use control_api::message::ControlError;
 use control_api::transactions::config::TransactionConfig;
 use process_support::printable::Printable;
 
 impl<B: Backend> Handlers<B> {
     /// Removes those that were last used before this time, and those beyond the budget.
-    #[doc(hidden)]
     pub async fn prune_ids(&self, expired_before_ms: i64) -> Result<(), ControlError> {
         self.0.require_leader(RaftGroup::Offsets)?;
         let ids = self.0.offsets(|state| state.packed_ids().clone());
@@ -28,15 +28,14 @@ impl<B: Backend> Handlers<B> {
                 true => "expired",
                 false => "evicted",
             };
-            let command = ExtraOffsetsCommand::PruneIds(pruning);
-            let removed = self.0.propose_extra_offsets(&command).await?;
+            let command = OffsetsCommand::PruneIds(pruning);
+            let removed = self.0.propose_offsets(&command).await?;
             let counter = self.metrics().removed_ids.with_label_values(&[cause]);
-            counter.inc_by(ExtraOffsetsCommand::removed_count(removed)?);
+            counter.inc_by(u64::from_response(removed)?);
         }
         Ok(())
     }
 
-    #[doc(hidden)]
     pub fn has_too_many_ids(&self) -> bool {
         let usage = self.0.offsets(|state| state.packed_ids().usage());
         usage.packed_bytes > self.packed_bytes_max()

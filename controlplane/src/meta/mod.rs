@@ -37,7 +37,7 @@ pub use election::led_by_another;
 pub use elections::Elections;
 pub use topics::check_name as check_topic_name;
 
-use crate::command::{AvoidedBrokers, ExtraMetaCommand, MetaCommand};
+use crate::command::{AvoidedBrokers, MetaCommand};
 use crate::rules::Rules;
 use control_api::balancing::MoveReason;
 use control_api::ids::{BrokerId, DiskId, Position, TopicId};
@@ -195,7 +195,6 @@ impl MetaState {
     }
 
     /// The brokers on which a log has failed since their start.
-    #[doc(hidden)]
     pub fn failed_disks(&self) -> &BTreeSet<BrokerId> {
         &self.integrity.failed_disks
     }
@@ -381,23 +380,17 @@ impl MetaState {
             MetaCommand::SetEndpoints { broker, endpoints } => {
                 done(security::set_endpoints(&mut change, *broker, endpoints))
             }
+            MetaCommand::FenceBrokers(all) => {
+                brokers::fence_together(&mut change, all);
+                done(Ok(()))
+            }
+            MetaCommand::AvoidBrokers(all) => {
+                change.unpublished.avoided.clone_from(all);
+                done(Ok(()))
+            }
         };
         let events = change.events;
         (response, events)
-    }
-
-    /// As [`Self::apply`].
-    pub fn apply_extra(
-        &mut self,
-        at: Position,
-        command: &ExtraMetaCommand,
-    ) -> (Response, Vec<MetadataEvent>) {
-        let mut change = self.begin_change(at);
-        match command {
-            ExtraMetaCommand::FenceBrokers(all) => brokers::fence_together(&mut change, all),
-            ExtraMetaCommand::AvoidBrokers(all) => change.unpublished.avoided.clone_from(all),
-        }
-        (done(Ok(())), change.events)
     }
 
     fn begin_change(&mut self, at: Position) -> Change<'_> {

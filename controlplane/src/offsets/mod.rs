@@ -37,7 +37,8 @@ use self::accounts::Accounts;
 use self::committed::Committed;
 use self::share::ShareStore;
 use self::staged_index::Staged;
-use crate::command::{Commit, ExtraOffsetsCommand, GroupClaim, GroupDeletion, OffsetsCommand};
+use control_api::calls::Reply;
+use crate::command::{Commit, GroupClaim, GroupDeletion, OffsetsCommand};
 use crate::rules::Rules;
 use control_api::groups::roster::RosterKind;
 use control_api::groups::{Authority, GroupSummary, PartitionOffset, StoredMembers};
@@ -176,6 +177,9 @@ impl OffsetsState {
                     .map(|it| self.change_charged(&it.group, |state| state.shares.apply(it)));
                 Response::SharesChanged(outcomes.collect())
             }
+            OffsetsCommand::PruneIds(pruning) => {
+                (self.transactions.packed.prune(pruning) as u64).into_response()
+            }
             OffsetsCommand::ImportOffsets(groups) => {
                 let results = groups
                     .iter()
@@ -193,12 +197,6 @@ impl OffsetsState {
                 Response::Done(results.collect())
             }
         }
-    }
-
-    #[doc(hidden)]
-    pub fn apply_extra(&mut self, command: &ExtraOffsetsCommand) -> Response {
-        let ExtraOffsetsCommand::PruneIds(pruning) = command;
-        ExtraOffsetsCommand::removed(self.transactions.packed.prune(pruning))
     }
 
     /// What the group has committed, in topic and partition order. An unknown group has committed nothing.

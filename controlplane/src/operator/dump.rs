@@ -3,7 +3,7 @@
 //! Only the log's lock is taken, so that no process writes meanwhile; nothing is changed, a torn tail is not cut.
 
 use super::answers::Form;
-use crate::command::{ExtraMetaCommand, ExtraOffsetsCommand, MetaCommand, OffsetsCommand};
+use crate::command::{MetaCommand, OffsetsCommand};
 use crate::member::node_of;
 use crate::meta::MetaState;
 use crate::offsets::OffsetsState;
@@ -117,13 +117,7 @@ impl<W: Write> Lines<'_, W> {
             }
             Record::Command { term, index, bytes } => {
                 let text = match self.kind {
-                    Kind::Meta if ExtraMetaCommand::is_in(&bytes) => {
-                        command::<ExtraMetaCommand>(&bytes)
-                    }
                     Kind::Meta => command::<MetaCommand>(&bytes),
-                    Kind::Offsets if ExtraOffsetsCommand::is_in(&bytes) => {
-                        command::<ExtraOffsetsCommand>(&bytes)
-                    }
                     Kind::Offsets => command::<OffsetsCommand>(&bytes),
                 };
                 self.line("command", Some((term, index)), &text)

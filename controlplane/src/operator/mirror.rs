@@ -104,7 +104,6 @@ impl<'a> Mirrors<'a> {
     }
 
     /// Takes one step of a topic's reversal.
-    #[doc(hidden)]
     pub async fn reverse_topic(&self, name: &str, step: NewMirroredTopic) -> Result<()> {
         let failure = format!("cannot reverse topic {}", step.topic.name);
         let call = AddMirroredTopics {
@@ -121,7 +120,6 @@ impl<'a> Mirrors<'a> {
             .try_for_each(|it| it.with_context(|| failure.clone()))
     }
 
-    #[doc(hidden)]
     pub async fn import_offsets(&self, import: ImportedOffsets) -> Result<()> {
         let failure = format!("cannot change the offsets of group {}", import.group);
         let results = self
@@ -338,7 +336,6 @@ impl<'a> Mirrors<'a> {
             .context("cannot fetch the mirrors")
     }
 
-    #[doc(hidden)]
     pub async fn find(&self, name: &str) -> Result<MirrorStatus> {
         let found = self.all().await?.into_iter().find(|it| it.name == name);
         found.with_context(|| {

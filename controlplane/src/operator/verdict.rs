@@ -7,7 +7,6 @@ const MANUAL: &str = "docs/troubleshooting.md";
 
 /// How well a partition is replicated, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum PartitionState {
     InSync,
     UnderReplicated,
@@ -18,7 +17,6 @@ pub enum PartitionState {
 
 /// What [`PartitionState`] depends on.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct Replication {
     pub has_leader: bool,
     pub replicas: usize,
@@ -44,7 +42,6 @@ impl Replication {
 
 /// A cluster is well if it has no problem. Warnings need attention, but do not fail it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Health {
     pub problems: Vec<String>,
     pub warnings: Vec<String>,

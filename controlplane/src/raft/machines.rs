@@ -1,7 +1,7 @@
 //! The two state machines as Raft sees them.
 
 use super::machine::Machine;
-use crate::command::{ExtraMetaCommand, ExtraOffsetsCommand, MetaCommand, OffsetsCommand};
+use crate::command::{MetaCommand, OffsetsCommand};
 use crate::legacy::Replay;
 use crate::meta::{Elections, MetaState};
 use crate::offsets::{OffsetsImage, OffsetsState};
@@ -24,9 +24,6 @@ impl Machine for MetaState {
             let events = image.replay(at, command)?;
             *self = MetaState::of(image);
             return Ok((Response::Done(Vec::new()), events));
-        }
-        if ExtraMetaCommand::is_in(command) {
-            return Ok(self.apply_extra(at, &codec::decode(command)?));
         }
         let command: MetaCommand = codec::decode(command)?;
         let applied = self.apply(at, &command);
@@ -69,9 +66,6 @@ impl Machine for OffsetsState {
     ) -> Result<(Response, Vec<MetadataEvent>), CodecError> {
         if is_legacy(command) && self.feature_level() <= Level::FIRST {
             return Ok((Response::Done(Vec::new()), self.replay(at, command)?));
-        }
-        if ExtraOffsetsCommand::is_in(command) {
-            return Ok((self.apply_extra(&codec::decode(command)?), Vec::new()));
         }
         let command: OffsetsCommand = codec::decode(command)?;
         let response = self.apply(&command);

@@ -1,7 +1,5 @@
 //! The state machines and assignors of classic, consumer, share and streams groups. They do no
 //! I/O: the broker's coordinator passes them requests and the time.
-//!
-//! This crate is internal. Only what `millrace-dataplane` re-exports is stable.
 
 pub mod groups;
 pub mod messages;

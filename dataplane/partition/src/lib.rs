@@ -1,7 +1,5 @@
 //! One replica of a partition: [`partition::Partition`] adds roles, admission and
 //! acknowledgements to a log.
-//!
-//! This crate is internal. Only what `millrace-dataplane` re-exports is stable.
 
 pub mod partition;
 pub mod share;

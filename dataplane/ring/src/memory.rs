@@ -339,14 +339,12 @@ impl Buffer {
     }
 
     /// Empties the buffer and lends the bytes that it had, unless a slice or lease still lives.
-    #[doc(hidden)]
     pub fn take_contents(&mut self) -> Option<&mut [u8]> {
         let bytes = self.len;
         self.clear().then(|| self.unfrozen(bytes))
     }
 
     /// Lends its bytes to be changed, unless a slice or lease still lives.
-    #[doc(hidden)]
     pub fn contents_mut(&mut self) -> Option<&mut [u8]> {
         let address = self.is_alone().then(|| self.memory.at(0))?;
         // SAFETY: the first `len` bytes are inside the mapping and initialised. This is the only

@@ -11,7 +11,6 @@ mod kept_tails;
 mod listeners;
 mod lock_guard;
 mod memory_watch;
-mod moved_fields;
 pub mod object_store;
 mod permissions;
 mod reserve;

@@ -52,7 +52,6 @@ pub struct Snapshot {
 
 /// What the backup restores of one partition.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct BackedUp {
     pub offsets: Range<i64>,
     /// `None` if it is as of the snapshot. Otherwise the time of the last cut that it has

@@ -10,4 +10,4 @@ pub(crate) mod log_ends;
 pub(crate) mod offsets_topic;
 mod request_size;
 
-pub use crate::released::groups::*;
+pub use dataplane_groups::groups::*;

@@ -6,7 +6,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use super::catalog::Entry;
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
-pub(crate) enum BackupRequest {
+pub enum BackupRequest {
     /// Shows that the shard responds, and tells it how far the backup is.
     Announce {
         coordinator: i32,
@@ -29,7 +29,7 @@ pub(crate) enum BackupRequest {
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
-pub(crate) struct CopyRequest {
+pub struct CopyRequest {
     /// That of the claim that the objects are written for.
     pub(crate) sequence: u64,
     pub(crate) interval_ms: u64,
@@ -82,13 +82,11 @@ pub(crate) struct OpenProducer {
 
 /// The responses of a broker's shards are joined.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
-pub(crate) struct BackupResponse {
+pub struct BackupResponse {
     pub(crate) refusal: Option<String>,
     pub(crate) samples: Vec<Sample>,
     pub(crate) copied: Vec<Copied>,
 }
-
-control_api::formats! { struct BackupResponse: 181 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
 pub(crate) struct Copied {

@@ -1,7 +1,9 @@
 //! The requests to the group and transaction coordinators and from the backup's, and their responses.
 
-pub(crate) mod backup;
+pub mod backup;
+pub mod broker;
 pub(crate) mod catalog;
 pub mod transaction;
 
-pub use crate::released::messages::*;
+pub use dataplane_groups::messages::{consumer_group, group, roster};
+pub use dataplane_partition::share::messages as share;

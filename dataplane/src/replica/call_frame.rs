@@ -82,7 +82,7 @@ impl<'a, I: Io> CallReader<'a, I> {
 mod tests {
     use super::*;
     use crate::log::Offset;
-    use crate::replica::probe::{AnyRequest, ExtraRequest};
+    use crate::messages::broker::{BrokerRequest, BrokerResponse};
     use crate::replica::protocol::{Slot, ToFollower};
     use crate::shard::broker_calls::BODY_BYTES_MAX;
     use crate::shard::transaction_router::MARKERS_PER_CALL_MAX;
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn a_probe_keeps_its_format() {
-        let probe = ExtraRequest::Probe {
+        let probe = BrokerRequest::Probe {
             broker: RegisteredBroker {
                 id: BrokerId(3),
                 epoch: BrokerEpoch(42),
@@ -172,7 +172,7 @@ mod tests {
             topics: vec![PARTITION.0],
         };
         assert_eq!(
-            checked_hex(AnyRequest::Extra(probe)),
+            checked_hex(probe),
             "0000002e0000000000000009b60107070707070707070707070707070707030000002a00000000000000e4ffffff01000000"
         );
     }

@@ -8,13 +8,13 @@ use std::rc::Rc;
 
 use control_api::codec::{self, Format};
 use control_api::level::Level;
-use control_api::transactions::calls::{BrokerRequest, BrokerResponse};
 use wire::ErrorCode;
 
 use super::call_frame::{self, CallReader, Received};
 use super::link::Link;
-use super::probe::{self, AnyRequest, ExtraRequest};
+use super::probe;
 use super::receiver::StreamError;
+use crate::messages::broker::{BrokerRequest, BrokerResponse};
 use crate::io::{Gather, Io};
 use crate::partition::batch_admission::Author;
 use crate::shard::broker_calls::{CLASSES, CallError, Class};
@@ -67,37 +67,9 @@ impl<I: Io> Callee<I> {
                 let seen = responses.taken.generation();
                 responses.taken.changed_since(seen).await;
             }
-            let Received {
-                number,
-                message,
-                bytes,
-            } = match reader.next().await {
-                Ok(received) => received,
+            match reader.next().await {
+                Ok(request) => self.begin(request, responses),
                 Err(error) => return error,
-            };
-            match message {
-                AnyRequest::Released(message) => {
-                    let request = Received {
-                        number,
-                        message,
-                        bytes,
-                    };
-                    self.begin(request, responses);
-                }
-                AnyRequest::Extra(ExtraRequest::Probe { broker, topics }) => {
-                    let response = probe::respond(&self.shard.services, broker, &topics);
-                    responses.add(number, self.level(), &response);
-                }
-                AnyRequest::Extra(ExtraRequest::Backup(request)) => {
-                    let callee = self.clone();
-                    let responses = Rc::downgrade(responses);
-                    self.shard.io.spawn(async move {
-                        let response = callee.shard.backup.ask_shards(&request).await;
-                        if let Some(responses) = responses.upgrade() {
-                            responses.add(number, callee.level(), &response);
-                        }
-                    });
-                }
             }
         }
     }
@@ -111,6 +83,10 @@ impl<I: Io> Callee<I> {
             }
             BrokerRequest::WriteMarkers(it) => {
                 (1 + it.markers.len(), ErrorCode::BrokerNotAvailable)
+            }
+            // These are few, and must get their response also from a broker that is busy or stops.
+            BrokerRequest::Probe { .. } | BrokerRequest::Backup(_) => {
+                return self.run(request, 0, responses);
             }
         };
         let class = Class::of(&request.message) as usize;
@@ -127,14 +103,21 @@ impl<I: Io> Callee<I> {
                 &BrokerResponse::Failed(refusal as i16),
             );
         }
-        self.running_bytes[class].set(running_bytes);
-        let (callee, responses) = (self.clone(), Rc::downgrade(responses));
-        shard.io.spawn(async move {
+        self.run(request, bytes, responses);
+    }
+
+    /// Counts `bytes` against the request's class until it has its response.
+    fn run(self: &Rc<Self>, request: Received<BrokerRequest>, bytes: usize, responses: &Rc<Responses>) {
+        let class = Class::of(&request.message) as usize;
+        self.running_bytes[class].update(|running| running + bytes);
+        let callee = self.clone();
+        let responses = Rc::downgrade(responses);
+        self.shard.io.spawn(async move {
             let response = handle(&callee.shard, request.message).await;
             let running_bytes = &callee.running_bytes[class];
             running_bytes.set(running_bytes.get() - bytes);
             if let Some(responses) = responses.upgrade() {
-                responses.add(number, callee.level(), &response);
+                responses.add(request.number, callee.level(), &response);
             }
         });
     }
@@ -163,6 +146,8 @@ async fn handle<I: Io>(shard: &Shard<I>, request: BrokerRequest) -> BrokerRespon
                     .collect(),
             )
         }
+        BrokerRequest::Probe { broker, topics } => probe::respond(&shard.services, broker, &topics),
+        BrokerRequest::Backup(request) => BrokerResponse::Backup(shard.backup.ask_shards(&request).await),
         BrokerRequest::Admit(request) => match router.admit_here(request).await {
             Ok(admitted) => BrokerResponse::Admitted(admitted),
             Err(error) => BrokerResponse::Failed(error as i16),

@@ -17,7 +17,8 @@ use super::receiver::StreamError;
 use crate::io::{Gather, Io};
 use crate::limits::SEND_BYTES_MAX;
 use crate::shard::Shard;
-use crate::shard::broker_calls::{AnyResponse, CallQueue};
+use crate::messages::broker::BrokerResponse;
+use crate::shard::broker_calls::CallQueue;
 use crate::task::select;
 
 /// The pause after a failure doubles from the first of these to the second. Requests wait in the queue meanwhile.
@@ -117,7 +118,7 @@ impl<I: Io> Caller<I> {
     async fn receive(&self, link: &Link<I>) -> StreamError {
         let mut reader = CallReader::new(link);
         loop {
-            match reader.next::<AnyResponse>().await {
+            match reader.next::<BrokerResponse>().await {
                 Ok(response) => self.queue.complete(response.number, response.message),
                 Err(error) => return error,
             }

@@ -186,7 +186,7 @@ impl<I: Io> Followed<I> {
             match self
                 .partition
                 .follower()
-                .append_replicated(batch, Acknowledgement::AfterFlush)
+                .append_as_follower(batch, Acknowledgement::AfterFlush)
             {
                 Ok(appended) => {
                     invariants::appended(&self.partition, &appended);

@@ -1,4 +1,4 @@
-//! The calls between brokers from feature level 11 on: those of the backup, and the probe.
+//! The probe between brokers.
 //!
 //! A broker probes the others while it reaches no controller. The response says whether the sender
 //! was fenced, so that it stops coordinating, and which of the topics that it leads were deleted, so
@@ -7,19 +7,18 @@
 
 use std::rc::Rc;
 
-use control_api::codec::{self, CodecError, Format, Kind, Tag};
+use control_api::codec;
 use control_api::ids::{BrokerId, RegisteredBroker, TopicId};
 use control_api::image::MetadataImage;
 use control_api::isolation::is_majority;
 use control_api::level::Level;
-use control_api::transactions::calls::{BrokerRequest, BrokerResponse};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use wire::ErrorCode;
 
+use crate::messages::broker::{BrokerRequest, BrokerResponse};
 use crate::io::{Instant, Io};
-use crate::messages::backup::{BackupRequest, BackupResponse};
-use crate::shard::broker_calls::{APPEND_BYTES_MAX, CallError, Class, PendingCall};
+use crate::shard::broker_calls::{Class, PendingCall};
 use crate::shard::services::Services;
 use crate::task::select;
 
@@ -36,69 +35,8 @@ const SUPPORTED: i16 = ErrorCode::BrokerNotAvailable as i16;
 const UNFENCED: i16 = ErrorCode::None as i16;
 const UNSUPPORTED: i16 = ErrorCode::StaleBrokerEpoch as i16;
 
-/// The requests between brokers that are not in [`BrokerRequest`], which is released and cannot
-/// grow. They are sent from feature level 11 on.
-#[derive(Debug, PartialEq)]
-pub(super) enum ExtraRequest {
-    /// If the broker is known to be fenced, the response is `Ends`, with [`EXISTS`] or [`DELETED`]
-    /// for each topic. Otherwise it is `Failed`, with [`SUPPORTED`], [`UNFENCED`] or [`UNSUPPORTED`].
-    Probe {
-        broker: RegisteredBroker,
-        topics: Vec<TopicId>,
-    },
-    Backup(BackupRequest),
-}
-
-control_api::formats! {
-    enum ExtraRequest {
-        182 Probe { broker: RegisteredBroker, topics: Vec<TopicId> },
-        180 Backup(BackupRequest),
-    }
-}
-
-/// Any request on a call stream.
-#[derive(Debug, PartialEq)]
-pub(super) enum AnyRequest {
-    Released(BrokerRequest),
-    Extra(ExtraRequest),
-}
-
-impl Format for AnyRequest {
-    const KINDS: &'static [Kind] = BrokerRequest::KINDS;
-
-    fn write(&self, level: Level, bytes: Vec<u8>) -> Vec<u8> {
-        match self {
-            Self::Released(request) => request.write(level, bytes),
-            Self::Extra(request) => request.write(level, bytes),
-        }
-    }
-
-    fn read(tag: Tag, archive: &[u8]) -> Result<Self, CodecError> {
-        match ExtraRequest::KINDS.iter().any(|it| it.kind == tag.kind) {
-            true => ExtraRequest::read(tag, archive).map(Self::Extra),
-            false => BrokerRequest::read(tag, archive).map(Self::Released),
-        }
-    }
-}
-
-/// Sends a request of the backup's coordinator to all shards of another broker.
-pub(crate) async fn call_for_backup<I: Io>(
-    services: &Services<I>,
-    broker: BrokerId,
-    request: &BackupRequest,
-) -> Result<BackupResponse, CallError> {
-    let level = services.image().feature_level;
-    let body = codec::encode_at(level, &ExtraRequest::Backup(request.clone()));
-    if body.len() > APPEND_BYTES_MAX {
-        return Err(CallError::TooLarge);
-    }
-    let calls = &services.transaction_router.broker_calls;
-    calls
-        .enqueue(broker, Class::ShareGroups, body)?
-        .backup_response()
-        .await
-}
-
+/// If the broker is known to be fenced, the response is `Ends`, with [`EXISTS`] or [`DELETED`] for
+/// each topic. Otherwise it is `Failed`, with [`SUPPORTED`], [`UNFENCED`] or [`UNSUPPORTED`].
 pub(super) fn respond<I: Io>(
     services: &Services<I>,
     broker: RegisteredBroker,
@@ -174,7 +112,7 @@ async fn probe_all<I: Io>(services: &Services<I>, asked_at: Instant) -> Option<F
         return None;
     }
     let topics = led_topics(&image, own.id);
-    let request = ExtraRequest::Probe {
+    let request = BrokerRequest::Probe {
         broker: RegisteredBroker {
             id: own.id,
             epoch: own.epoch,

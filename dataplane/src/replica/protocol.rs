@@ -30,14 +30,13 @@
 //!
 //! Frames are decoded where they lie, and every length is bounded by what is left of the frame.
 
-pub(super) mod new_leader;
-
-use control_api::ids::{LeaderEpoch, TopicId};
+use control_api::ids::{BrokerId, LeaderEpoch, TopicId};
 use wire::{DecodeError, Reader, Records};
 
 use crate::log::limits::EPOCHS_MAX;
 use crate::log::{EpochStart, Offset};
 use crate::partition::CleaningProgress;
+use crate::partition::successors::Successor;
 use crate::partition::watermark::Stored;
 
 /// Told in the handshake; another one is refused.
@@ -135,6 +134,11 @@ pub enum ToLeader {
     Redirect {
         slot: Slot,
         shard: u32,
+    },
+    /// Precedes the refusal of a superseded leader epoch.
+    NewLeader {
+        slot: Slot,
+        successor: Successor,
     },
     Refused {
         slot: Slot,
@@ -517,6 +521,11 @@ impl ToLeader {
                 let frame = FrameWriter::new(bytes, REDIRECT, 0);
                 frame.u32(slot.0).u32(*shard).end();
             }
+            ToLeader::NewLeader { slot, successor } => {
+                let frame = FrameWriter::new(bytes, NEW_LEADER, 0).u32(slot.0);
+                let frame = frame.u32(successor.broker.0 as u32);
+                frame.u32(successor.epoch.0 as u32).end();
+            }
             ToLeader::Refused { slot, refusal } => {
                 let frame = FrameWriter::new(bytes, REFUSED, 0);
                 frame.u32(slot.0).u32(*refusal as u32).end();
@@ -580,6 +589,13 @@ impl ToLeader {
             REDIRECT => ToLeader::Redirect {
                 slot: slot(reader)?,
                 shard: unsigned(reader.read_i32()?)?,
+            },
+            NEW_LEADER => ToLeader::NewLeader {
+                slot: slot(reader)?,
+                successor: Successor {
+                    broker: BrokerId(reader.read_i32()?),
+                    epoch: LeaderEpoch(reader.read_i32()?),
+                },
             },
             REFUSED => ToLeader::Refused {
                 slot: slot(reader)?,

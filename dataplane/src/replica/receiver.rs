@@ -18,7 +18,6 @@ use super::followed::{Followed, standing};
 use super::follower::Following;
 use super::invariants;
 use super::link::Link;
-use super::protocol::new_leader::NewLeader;
 use super::protocol::{Frames, ProtocolError, Refusal, STORED_MAX, Slot, ToFollower, ToLeader};
 use super::repair::read_for_repair;
 use crate::connection::frame::FrameError;
@@ -413,7 +412,7 @@ impl<I: Io> Receiver<I> {
                 broker,
                 epoch: record.leader_epoch,
             };
-            NewLeader { slot, successor }.write(bytes);
+            ToLeader::NewLeader { slot, successor }.write(bytes);
         }
     }
 

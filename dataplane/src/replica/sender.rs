@@ -24,7 +24,6 @@ use super::invariants;
 use super::leader::{Feed, REFUSED_PAUSE_MS, Step};
 use super::link::Link;
 use super::outbound::Outbound;
-use super::protocol::new_leader::NewLeader;
 use super::protocol::{ProtocolError, Refusal, Slot, ToFollower, ToLeader};
 use super::receiver::StreamError;
 use super::repair::Repair;
@@ -534,10 +533,7 @@ impl<I: Io> Sender<I> {
             let parts: SmallVec<[&[u8]; 8]> = frame.parts().collect();
             let scratch = Scratch::new();
             let mut reader = Reader::fragments(&parts, &scratch);
-            match NewLeader::read(reader.clone())? {
-                Some(new_leader) => self.record_successor(new_leader),
-                None => self.answered(ToLeader::read(&mut reader)?, redirect)?,
-            }
+            self.answered(ToLeader::read(&mut reader)?, redirect)?;
             drop(parts);
             frames.recycle(frame);
         }
@@ -625,6 +621,7 @@ impl<I: Io> Sender<I> {
                     self.remove(fed.subscription.number, &fed);
                 }
             }
+            ToLeader::NewLeader { slot, successor } => self.record_successor(slot, successor),
             ToLeader::Refused { slot, refusal } => {
                 if let Some(fed) = self.with_slot(slot) {
                     self.handle_refusal(&fed, refusal);

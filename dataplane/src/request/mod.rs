@@ -2,7 +2,6 @@
 
 pub mod access;
 pub mod context;
-pub(crate) mod error_count;
 pub mod errors;
 pub mod later;
 pub mod memory;

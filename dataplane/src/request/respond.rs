@@ -1,7 +1,6 @@
 //! Encodes one answer into the bytes and shared slices that a connection sends.
 
 use crate::io::{Gather, GatherPart, Slice};
-use crate::request::error_count;
 use crate::request::errors::RequestError;
 use wire::{ApiKey, EncodeError, FrameStart, Splice, Writer};
 
@@ -45,7 +44,7 @@ pub fn append(
     let frame = begin(&mut writer, to);
     let result = encode(&mut writer, to.version).and_then(|()| writer.end_frame(frame));
     gather.throttle_at = writer.throttle_position();
-    error_count::note(writer.last_error());
+    gather.errors.note(writer.last_error());
     let splices = writer.into_splices();
     finish(gather, start, &splices, records, result)
 }
@@ -63,7 +62,7 @@ pub async fn append_in_turns(
     let result = encode(&mut writer, to.version).await;
     let result = result.and_then(|()| writer.end_frame(frame));
     gather.throttle_at = writer.throttle_position();
-    error_count::note(writer.last_error());
+    gather.errors.note(writer.last_error());
     let splices = writer.into_splices();
     finish(gather, start, &splices, records, result)
 }
@@ -145,6 +144,10 @@ pub fn append_gather(to: &mut Gather, mut from: Gather) {
     }
     let base = to.inline.len();
     to.throttle_at = from.throttle_at.map(|at| base + at);
+    if from.errors.responses > 0 {
+        to.errors.responses += from.errors.responses;
+        to.errors.last_code = from.errors.last_code;
+    }
     to.inline.extend_from_slice(&from.inline);
     for part in from.parts.drain(..) {
         match part {

@@ -20,7 +20,6 @@ use crate::metrics::{ShardMetrics, Stage};
 use crate::partition::routes::ShardId;
 use crate::replica::handshake::{HELLO_BYTES_MAX, Hello};
 use crate::request::context::Peer;
-use crate::request::error_count::counting;
 use crate::request::errors::RequestError;
 use crate::server::clients::{Client, Clients, KeptMemory, Move};
 use crate::server::login_queue::LoginPermit;
@@ -141,8 +140,7 @@ async fn read<I: Io>(client: Rc<Client<I>>, permit: Option<LoginPermit>) {
     let shard = &client.clients.shard;
     let (io, stream) = (shard.io.clone(), client.stream.clone());
     let mut frames = FrameReader::new(io, stream, shard.frame_memory.clone());
-    let activity = client.peer.activity();
-    let ended = counting(activity, pin!(read_requests(&client, &mut frames, permit))).await;
+    let ended = read_requests(&client, &mut frames, permit).await;
     (client.clients.state.fetch_sessions.borrow_mut()).disconnect(&client.peer);
     match ended {
         Ok(()) => {}
@@ -296,8 +294,7 @@ async fn write<I: Io>(client: Rc<Client<I>>, kept: KeptMemory, id: u64) {
     } = &*client;
     let mut message = Gather::default();
     while let Some(first) = outbox.pop().await {
-        let sending = pin!(send_answers(&client, &kept, first, &mut message));
-        if let Err(error) = counting(client.peer.activity(), sending).await {
+        if let Err(error) = send_answers(&client, &kept, first, &mut message).await {
             tracing::debug!(client = %client.peer, %error, "cannot send a response");
             client.moves_to.set(None);
             break;
@@ -364,6 +361,9 @@ async fn send_answers<I: Io>(
     message.bytes_per_turn = client.clients.bytes_per_turn(message.bytes(), ready);
     if let Some(activity) = client.peer.activity() {
         activity.sent_bytes.add(message.bytes() as u64);
+        if message.errors.responses > 0 {
+            activity.count_errors(message.errors.responses.into(), message.errors.last_code);
+        }
     }
     kept.borrow_mut().append(&mut message.charges);
     client.is_sending.set(true);

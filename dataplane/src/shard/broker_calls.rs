@@ -3,16 +3,15 @@
 //! It knows no sockets; `replica/caller.rs` sends what is queued here. Admits and markers have separate limits, because a coordinator
 //! holds an Admit until earlier markers are written.
 
+use crate::messages::broker::{BrokerRequest, BrokerResponse};
 use crate::io::Instant;
-use crate::messages::backup::BackupResponse;
 use crate::task::calls::{Call, CallId, Calls, OpenCount};
 use crate::task::event::Event;
 use crate::task::log_limit::LogLimit;
 use config_tables::topic_config::BATCH_BYTES_MAX;
-use control_api::codec::{self, CodecError, Format, Kind, Tag};
+use control_api::codec::{self};
 use control_api::ids::BrokerId;
 use control_api::level::Level;
-use control_api::transactions::calls::{BrokerRequest, BrokerResponse};
 use prometheus::IntCounterVec;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -51,38 +50,7 @@ pub(crate) enum CallError {
     TimedOut,
 }
 
-type Outcome = Result<AnyResponse, CallError>;
-
-/// Any response on a call stream. [`BrokerResponse`] is released and cannot grow.
-#[derive(Debug, PartialEq)]
-pub(crate) enum AnyResponse {
-    Released(BrokerResponse),
-    Backup(Box<BackupResponse>),
-}
-
-impl From<BrokerResponse> for AnyResponse {
-    fn from(response: BrokerResponse) -> Self {
-        AnyResponse::Released(response)
-    }
-}
-
-impl Format for AnyResponse {
-    const KINDS: &'static [Kind] = BrokerResponse::KINDS;
-
-    fn write(&self, level: Level, bytes: Vec<u8>) -> Vec<u8> {
-        match self {
-            Self::Released(response) => response.write(level, bytes),
-            Self::Backup(response) => response.write(level, bytes),
-        }
-    }
-
-    fn read(tag: Tag, archive: &[u8]) -> Result<Self, CodecError> {
-        match tag.kind == BackupResponse::KINDS[0].kind {
-            true => BackupResponse::read(tag, archive).map(|it| Self::Backup(Box::new(it))),
-            false => BrokerResponse::read(tag, archive).map(Self::Released),
-        }
-    }
-}
+type Outcome = Result<BrokerResponse, CallError>;
 
 /// Requests that share limits. Markers are sent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -97,9 +65,9 @@ pub(crate) const CLASSES: usize = Class::ShareGroups as usize + 1;
 impl Class {
     pub(crate) fn of(request: &BrokerRequest) -> Class {
         match request {
-            BrokerRequest::WriteMarkers(_) => Class::Markers,
+            BrokerRequest::WriteMarkers(_) | BrokerRequest::Probe { .. } => Class::Markers,
             BrokerRequest::Admit(_) => Class::Admit,
-            BrokerRequest::Append { .. } | BrokerRequest::ListEnds(_) => Class::ShareGroups,
+            BrokerRequest::Append { .. } | BrokerRequest::ListEnds(_) | BrokerRequest::Backup(_) => Class::ShareGroups,
         }
     }
 }
@@ -261,10 +229,10 @@ impl CallQueue {
     }
 
     /// Delivers a response. One for a call that was given up is dropped.
-    pub(crate) fn complete(&self, number: u64, response: impl Into<AnyResponse>) {
+    pub(crate) fn complete(&self, number: u64, response: BrokerResponse) {
         let waiting = self.waiting.borrow_mut().remove(&number);
         if let Some((table, id)) = waiting {
-            table.complete(id, Ok(response.into()));
+            table.complete(id, Ok(response));
         }
     }
 
@@ -287,17 +255,7 @@ impl CallQueue {
 
 impl PendingCall {
     pub(crate) async fn response(&mut self) -> Result<BrokerResponse, CallError> {
-        match (&mut self.call).await? {
-            AnyResponse::Released(response) => Ok(response),
-            AnyResponse::Backup(_) => Err(CallError::Unreachable),
-        }
-    }
-
-    pub(crate) async fn backup_response(&mut self) -> Result<BackupResponse, CallError> {
-        match (&mut self.call).await? {
-            AnyResponse::Released(_) => Err(CallError::Unreachable),
-            AnyResponse::Backup(response) => Ok(*response),
-        }
+        (&mut self.call).await
     }
 }
 

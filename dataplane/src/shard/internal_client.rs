@@ -3,6 +3,7 @@
 use super::Shard;
 use super::broker_calls::{self, CallError};
 use super::question::Question;
+use crate::messages::broker::{BrokerRequest, BrokerResponse};
 use crate::connection::frame_memory::SharedRecords;
 use crate::io::{Buffer, Io, Slice};
 use crate::partition::batch_admission::{self, Author, NotAdmitted, Prepared};
@@ -15,7 +16,6 @@ use control_api::ids::BrokerId;
 use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::transactions::PartitionId;
-use control_api::transactions::calls::{BrokerRequest, BrokerResponse};
 use std::collections::BTreeMap;
 use wire::{BATCH_HEADER_BYTES, ErrorCode, Records};
 

@@ -21,7 +21,6 @@ pub mod message;
 pub(crate) mod metadata_view;
 mod move_state;
 mod moved_away;
-#[doc(hidden)]
 pub mod moves;
 pub(crate) mod new_epochs;
 mod opening_turns;
@@ -43,12 +42,6 @@ pub mod unflushed;
 pub mod unverified;
 pub(crate) mod watermarks;
 
-// Releases had these modules here.
-pub use crate::messages::{
-    consumer_group as consumer_question, group as group_question,
-    transaction as transaction_messages, transaction as transaction_question,
-};
-pub use crate::task::calls;
 
 use self::backup_port::BackupPort;
 use self::broker_calls::BrokerCalls;

@@ -83,7 +83,6 @@ pub(crate) fn measure<I: Io>(shard: &Shard<I>, key: PartitionKey, partition: &Pa
 }
 
 /// Moves a partition of this shard whatever its load, and returns whether it did.
-#[doc(hidden)]
 pub async fn move_now<I: Io>(shard: &Rc<Shard<I>>, key: PartitionKey, to: ShardId) -> bool {
     match shard.placement.moves.try_lock() {
         Some(lock) => move_and_report(shard, &lock, PlannedMove { key, to }).await,

@@ -3,6 +3,7 @@
 //! Every method may be called on any shard and has a deadline. A request that cannot be delivered, or whose outcome is unknown, fails
 //! with a retriable error.
 
+use crate::messages::broker::{BrokerRequest, BrokerResponse};
 use crate::io::{Instant, Io};
 use crate::log::Offset;
 use crate::messages::transaction::{
@@ -20,9 +21,7 @@ use crate::task::select;
 use control_api::ids::BrokerId;
 use control_api::image::coordinator_shard;
 use control_api::level::Level;
-use control_api::transactions::calls::{
-    AdmitRequest, Admitted, BrokerRequest, BrokerResponse, MarkerSafety, WriteMarkersRequest,
-};
+use control_api::transactions::calls::{AdmitRequest, Admitted, MarkerSafety, WriteMarkersRequest};
 use control_api::transactions::{Marker, PartitionId, Producer};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -84,7 +83,7 @@ impl<I: Io> TransactionRouter<I> {
             Ok(
                 BrokerResponse::MarkersWritten(_)
                 | BrokerResponse::Appended
-                | BrokerResponse::Ends(_),
+                | BrokerResponse::Ends(_) | BrokerResponse::Backup(_),
             )
             | Err(CallError::Unreachable | CallError::Overloaded | CallError::TimedOut) => {
                 Err(ErrorCode::CoordinatorNotAvailable)
@@ -311,7 +310,7 @@ fn marker_results(outcome: Result<BrokerResponse, CallError>, count: usize) -> V
             BrokerResponse::MarkersWritten(_)
             | BrokerResponse::Admitted(_)
             | BrokerResponse::Appended
-            | BrokerResponse::Ends(_),
+            | BrokerResponse::Ends(_) | BrokerResponse::Backup(_),
         )
         | Err(CallError::Unreachable | CallError::Overloaded | CallError::TooLarge) => {
             ErrorCode::BrokerNotAvailable

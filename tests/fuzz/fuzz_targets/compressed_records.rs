@@ -65,7 +65,7 @@ fn look_up(batch: &[u8], later_ms: i64) -> Option<(i64, i64)> {
         log.begin_epoch(log.latest_epoch().unwrap_or_default());
         let batch = Batch::first(&Records::from_slice(batch)).expect("a good batch");
         log.appender()
-            .append_as_leader(&batch, log.latest_epoch().unwrap_or_default())
+            .append_as_leader(&batch, log.latest_epoch().unwrap_or_default(), Acknowledgement::FromMemory)
             .expect("a good batch");
         log.flush().await.expect("a good disk");
         let found = log

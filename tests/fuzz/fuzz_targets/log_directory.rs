@@ -84,7 +84,7 @@ fuzz_target!(|input: (u64, Vec<u8>, Vec<u8>, Vec<u8>, u8)| {
         let batch = Batch::first(&Records::from_slice(&record)).expect("a good batch");
         if let Ok(appended) = log
             .appender()
-            .append_as_leader(&batch, log.latest_epoch().unwrap_or_default())
+            .append_as_leader(&batch, log.latest_epoch().unwrap_or_default(), Acknowledgement::FromMemory)
         {
             assert_eq!(appended.base_offset, next);
         }

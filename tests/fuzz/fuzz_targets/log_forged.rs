@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use control_api::ids::LeaderEpoch;
-use control_api::topic_config::CompactionConfig;
+use config_tables::topic_config::CompactionConfig;
 use dataplane::log::{Bound, CleanerLimits, Log, LogConfig, LogShared, Offset, SpareSegments};
 use dataplane::partition::Leadership;
 use libfuzzer_sys::fuzz_target;
@@ -123,7 +123,7 @@ fn append(log: &Log<SimIo>, number: i64) {
     // A log with forged producers may refuse it.
     let _ = log
         .appender()
-        .append_as_leader(&batch, log.latest_epoch().unwrap_or_default());
+        .append_as_leader(&batch, log.latest_epoch().unwrap_or_default(), Acknowledgement::FromMemory);
 }
 
 async fn use_all(io: &SimIo) {

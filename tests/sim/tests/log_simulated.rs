@@ -160,7 +160,7 @@ fn try_append(log: &Log<SimIo>, bytes: &[u8]) -> Result<Appended, AppendError> {
         false => drop(batch.validate().unwrap()),
     }
     log.appender()
-        .append_as_leader(&batch, log.latest_epoch().unwrap())
+        .append_as_leader(&batch, log.latest_epoch().unwrap(), Acknowledgement::FromMemory)
 }
 
 async fn append(log: &Log<SimIo>, bytes: &[u8]) -> Appended {

@@ -14,7 +14,7 @@ use control_api::ids::{BrokerId, Incarnation, Position, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage};
 use control_api::level::Level;
 use control_api::message::{ControlError, MetadataUpdate, Request, Response};
-use controlplane::command::{ExtraMetaCommand, MetaCommand, OffsetsCommand, RegisteredBroker};
+use controlplane::command::{MetaCommand, OffsetsCommand, RegisteredBroker};
 use controlplane::handlers::{HandlerConfig, HandlerState, PageLimits};
 use controlplane::history::{History, Next};
 use controlplane::meta::MetaState;
@@ -224,21 +224,12 @@ impl ControlPlane {
         tracing::debug!(?command, ?response, ?events, "applied");
         self.applied(events);
         if let Some(witness) = &mut self.witness {
-            witness(command, &response, &self.meta);
-        }
-        response
-    }
-
-    fn propose_extra(&mut self, command: &ExtraMetaCommand) -> Response {
-        let at = self.next_entry();
-        let (response, events) = self.meta.apply_extra(at, command);
-        tracing::debug!(?command, ?events, "applied");
-        self.applied(events);
-        if let Some(witness) = &mut self.witness
-            && let ExtraMetaCommand::FenceBrokers(brokers) = command
-        {
-            for broker in brokers {
-                witness(&MetaCommand::FenceBroker(*broker), &response, &self.meta);
+            if let MetaCommand::FenceBrokers(brokers) = command {
+                for broker in brokers {
+                    witness(&MetaCommand::FenceBroker(*broker), &response, &self.meta);
+                }
+            } else {
+                witness(command, &response, &self.meta);
             }
         }
         response
@@ -336,7 +327,7 @@ impl ControlPlane {
             sessions.dead(self.image(), moment(now))
         };
         if dead.len() > 1 && self.meta.feature_level() >= Level::PARTIAL_FAILURES {
-            self.propose_extra(&ExtraMetaCommand::FenceBrokers(dead));
+            self.propose(&MetaCommand::FenceBrokers(dead));
         } else {
             for broker in dead {
                 self.propose(&MetaCommand::FenceBroker(broker));

@@ -33,7 +33,6 @@ const FLOORS: [Floors; 7] = [
             "shard",
             "messages",
             "settings",
-            "released",
         ],
         whole: &[],
     },
@@ -59,7 +58,7 @@ const FLOORS: [Floors; 7] = [
     },
     Floors {
         source: "dataplane/base/src",
-        order: &["metrics", "task", "limits", "io", "moved"],
+        order: &["metrics", "task", "limits", "io"],
         whole: &[],
     },
     Floors {

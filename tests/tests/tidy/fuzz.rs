@@ -9,7 +9,7 @@ macro_rules! targets {
 
         #[path = "../../fuzz/fuzz_targets"]
         #[allow(dead_code, unused_attributes, reason = "each file is written as a program")]
-        #[allow(deprecated, clippy::unwrap_used, reason = "they test the released interface")]
+        #[allow(clippy::unwrap_used, reason = "a panic is how a target fails")]
         mod targets {
             $(mod $name;)*
         }

@@ -34,7 +34,6 @@ pub struct Change {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Verdict {
     Done,
     /// The change has begun, and waits for this.

@@ -4,7 +4,8 @@
 
 use super::verifiers::public_key;
 use super::{Truststore, algorithms, pkcs12};
-use crate::{parse, secret};
+use crate::secret;
+use process_support::parse;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use p12_keystore::Pkcs12Archive;

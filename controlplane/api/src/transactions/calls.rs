@@ -1,6 +1,4 @@
-//! The requests that brokers send each other for transactions and share groups, and their responses.
-//!
-//! They are sent only from feature level 9 on, and those of share groups from level 10 on. Errors travel as Kafka error codes.
+//! What brokers ask each other for transactions.
 
 use super::{Marker, PartitionId, Producer};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -48,48 +46,4 @@ pub enum MarkerSafety {
 pub struct WriteMarkersRequest {
     pub markers: Vec<(PartitionId, Marker)>,
     pub safety: MarkerSafety,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub enum BrokerRequest {
-    Admit(AdmitRequest),
-    WriteMarkers(WriteMarkersRequest),
-    /// Appends one batch of dead letters with `acks=all`.
-    Append {
-        partition: PartitionId,
-        batch: Vec<u8>,
-    },
-    /// Asks a leader for high watermarks.
-    ListEnds(Vec<PartitionId>),
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub enum BrokerResponse {
-    Admitted(Admitted),
-    /// For each marker in order, the safety that it has reached or an error code.
-    MarkersWritten(Vec<Result<MarkerSafety, i16>>),
-    /// The error code of the whole request.
-    Failed(i16),
-    Appended,
-    /// For each partition in order, its high watermark or an error code.
-    Ends(Vec<Result<i64, i16>>),
-}
-
-crate::formats! {
-    enum BrokerRequest {
-        184 Admit(AdmitRequest),
-        185 WriteMarkers(WriteMarkersRequest),
-        186 Append { partition: PartitionId, batch: Vec<u8> },
-        187 ListEnds(Vec<PartitionId>),
-    }
-}
-
-crate::formats! {
-    enum BrokerResponse {
-        188 Admitted(Admitted),
-        189 MarkersWritten(Vec<Result<MarkerSafety, i16>>),
-        190 Failed(i16),
-        191 Appended,
-        183 Ends(Vec<Result<i64, i16>>),
-    }
 }

@@ -87,6 +87,25 @@ pub struct Gather {
     pub bytes_per_turn: Option<usize>,
     /// Where in `inline` the last response has its `throttle_time_ms`.
     pub throttle_at: Option<usize>,
+    pub errors: ResponseErrors,
+}
+
+/// The responses of a [`Gather`] that have an error code.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ResponseErrors {
+    pub responses: u32,
+    pub last_code: i16,
+}
+
+impl ResponseErrors {
+    /// Counts a response, unless its last error code is 0.
+    #[inline]
+    pub fn note(&mut self, code: i16) {
+        if code != 0 {
+            self.responses += 1;
+            self.last_code = code;
+        }
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -112,6 +131,7 @@ impl Gather {
         self.charges.clear();
         self.bytes_per_turn = None;
         self.throttle_at = None;
+        self.errors = ResponseErrors::default();
     }
 
     pub fn bytes(&self) -> usize {

@@ -99,7 +99,6 @@ pub struct Metrics {
     pub tiering: TieringMetrics,
     pub mirror: MirrorMetrics,
     pub share: ShareMetrics,
-    #[doc(hidden)]
     pub oversized_dead_letters: IntCounter,
     pub writes: WriteFamilies,
     pub resources: resources::ResourceMetrics,
@@ -116,7 +115,6 @@ pub struct Metrics {
     pub shard_busy: GaugeVec,
     pub ring_enters: IntCounterVec,
     pub shard_allocations: IntCounterVec,
-    #[doc(hidden)]
     pub shard_allocated_bytes: IntCounterVec,
     pub spare_segments: IntGaugeVec,
     pub segments_recycled: IntCounterVec,
@@ -354,9 +352,7 @@ pub struct ShardMetrics {
     offset_commits: LocalCounter,
     group_store_failures: IntCounter,
     pub cross_shard_appends: LocalCounter,
-    #[doc(hidden)]
     pub fetch_visits: LocalCounter,
-    #[doc(hidden)]
     pub periodic_visits: LocalCounter,
     pub connections_open: Cell<i64>,
     pub replicas: ReplicaShare,

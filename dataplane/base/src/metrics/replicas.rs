@@ -51,9 +51,7 @@ pub struct ReplicaFamilies {
     pub health: HealthFamilies,
     pub lag_bytes: IntGaugeVec,
     pub lag_seconds: GaugeVec,
-    #[doc(hidden)]
     pub slow: IntGaugeVec,
-    #[doc(hidden)]
     pub shard_moves: IntCounterVec,
     pub connection_failures: IntCounterVec,
     pub call_failures: IntCounterVec,

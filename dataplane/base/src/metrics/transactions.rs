@@ -15,9 +15,7 @@ pub struct TransactionMetrics {
     pub last_stable_lag_max: IntGaugeVec,
     pub orphans_aborted: IntCounter,
     refused_batches: IntCounterVec,
-    #[doc(hidden)]
     pub producer_states: IntGaugeVec,
-    #[doc(hidden)]
     pub producer_states_max: IntGaugeVec,
     producer_evictions: IntCounterVec,
 }
@@ -75,7 +73,6 @@ impl TransactionMetrics {
         })
     }
 
-    #[doc(hidden)]
     pub fn count_evictions(&self, by_class: [usize; 2]) {
         for (class, count) in PRODUCER_CLASSES.into_iter().zip(by_class) {
             self.producer_evictions
@@ -84,7 +81,6 @@ impl TransactionMetrics {
         }
     }
 
-    #[doc(hidden)]
     pub fn count_refusal(&self, error: ErrorCode) {
         let [fenced, not_in_transaction, unverified, invalid] = CAUSES;
         let cause = match error {

@@ -45,18 +45,8 @@ pub struct Appender<'a, I: Io> {
 impl<I: Io> Appender<'_, I> {
     /// As the leader in `epoch`: takes a batch that was validated, gives it the next offsets and copies it once. Nothing changes on an
     /// error; after [`AppendError::Busy`], await [`Self::room`] and try again.
-    pub fn append_as_leader(
-        &self,
-        batch: &Batch<'_>,
-        epoch: LeaderEpoch,
-    ) -> Result<Appended, AppendError> {
-        self.append_produced(batch, epoch, Acknowledgement::FromMemory)
-    }
-
-    /// As [`Self::append_as_leader`].
     #[inline]
-    #[doc(hidden)]
-    pub fn append_produced(
+    pub fn append_as_leader(
         &self,
         batch: &Batch<'_>,
         epoch: LeaderEpoch,
@@ -84,13 +74,7 @@ impl<I: Io> Appender<'_, I> {
 
     /// As a follower: takes a batch of the leader's log as it is, with its offsets and epoch, and copies it once. It begins at the log's
     /// end.
-    pub fn append_as_follower(&self, batch: &Batch<'_>) -> Result<Appended, AppendError> {
-        self.append_replicated(batch, Acknowledgement::AfterFlush)
-    }
-
-    /// As [`Self::append_as_follower`].
-    #[doc(hidden)]
-    pub fn append_replicated(
+    pub fn append_as_follower(
         &self,
         batch: &Batch<'_>,
         acknowledgement: Acknowledgement,
@@ -254,7 +238,6 @@ impl<I: Io> Appender<'_, I> {
 
     /// Whether the batch would be accepted although its producer's previous sequence is unknown.
     #[inline]
-    #[doc(hidden)]
     pub fn is_unchecked(&self, batch: &Batch<'_>) -> bool {
         Sequenced::of(&batch.header).is_some_and(|it| self.producers.borrow().is_unchecked(&it))
     }

@@ -43,7 +43,6 @@ impl<I: Io> Checkpoints<'_, I> {
     }
 
     /// Whether a coming write-back will store a checkpoint if one is needed.
-    #[doc(hidden)]
     pub fn checkpoints_at_write_back(&self) -> bool {
         !self.writer.staged().is_empty() && self.suffices_interim()
     }

@@ -43,7 +43,6 @@ impl<I: Io> Log<I> {
 
     /// Closes a log that is synced to its end, and makes sure that it never touches its files again.
     /// After an error only this shard may open them, because its journal may still name them.
-    #[doc(hidden)]
     pub async fn release(&self) -> Result<(), LogError> {
         assert_eq!(self.synced(), self.log_end(), "memory holds no only copy");
         let state = &*self.0.state;

@@ -376,7 +376,6 @@ impl<I: Io> Log<I> {
     }
 
     /// Whether a file operation is pending or queued. If not, [`Log::is_io_hung`] depends on the journal alone.
-    #[doc(hidden)]
     pub fn awaits_io(&self) -> bool {
         self.0.writer.awaits_io()
     }
@@ -410,7 +409,6 @@ impl<I: Io> Log<I> {
     }
 
     /// The newest epoch in the checkpoint from which the log was opened. It outlasts the deletion of all records.
-    #[doc(hidden)]
     pub fn checkpoint_epoch(&self) -> Option<LeaderEpoch> {
         self.0.checkpoint_epoch
     }

@@ -45,7 +45,6 @@ pub mod journal;
 pub mod limits;
 mod memory;
 pub mod missing_producers;
-mod moved;
 pub mod prefetch;
 mod producer_budget;
 pub mod producers;

@@ -41,7 +41,6 @@ pub enum Stage {
 
 impl<I: Io> Log<I> {
     #[inline(always)]
-    #[doc(hidden)]
     pub fn prefetch(&self, stage: Stage, producer_id: i64) {
         let parts = &*self.0;
         match stage {

@@ -27,17 +27,13 @@ use crate::task::turns::Turns;
 const RETRY_LOOKUPS_AT_ONCE: usize = 4;
 
 pub struct LogShared {
-    #[doc(hidden)]
     pub producers: Rc<ProducerBudget>,
     pub(crate) tails: TailCache,
     pub(crate) chunks: ChunkCache,
-    #[doc(hidden)]
     pub slice_lists: SliceLists,
     pub spares: SpareSegments,
     pub(crate) load: WriteLoad,
-    #[doc(hidden)]
     pub disk: DiskSpace,
-    #[doc(hidden)]
     pub starvation: Starvation,
     pub journal: Journal,
     /// The last verifier's buffer. Mapping a new one costs more than verifying its contents.
@@ -156,7 +152,6 @@ impl LogShared {
 
     /// Whether all logs of the shard are stalled: the disk is full, or logs that cannot write hold the memory.
     #[inline]
-    #[doc(hidden)]
     pub fn refuses_appends(&self) -> bool {
         self.disk.is_full() || self.starvation.is_starved()
     }

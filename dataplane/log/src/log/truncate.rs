@@ -103,7 +103,6 @@ impl<I: Io> Truncation<'_, I> {
     }
 
     /// Takes the log offline if recovery has found corruption and ended it before `end`. The next start then reports the loss.
-    #[doc(hidden)]
     pub fn check_reaches(&self, end: Offset) -> Result<Offset, LogError> {
         let found = self.log.log_end();
         if found >= end {

@@ -58,7 +58,6 @@ pub struct FrameMemory {
     line_of_requests: Line,
     line_of_hops: Line,
     /// For [`FrameMemory::recompressed`].
-    #[doc(hidden)]
     pub line_of_recompressed: Line,
     /// Buffers that stay mapped.
     large_buffers: Option<Pool>,
@@ -236,7 +235,6 @@ impl FrameMemory {
         self.hops.left() >= bytes.next_multiple_of(BLOCK_BYTES).max(SMALL_BATCHES_BYTES)
     }
 
-    #[doc(hidden)]
     pub async fn wait_to_hop<I: Io>(&self, io: &I, bytes: usize) {
         let room = || self.may_hop(bytes).then_some(());
         self.line_of_hops.until(io, room).await;
@@ -269,13 +267,11 @@ impl FrameMemory {
     }
 
     /// A charge for the copy of a request, unless there is no room or others wait for some.
-    #[doc(hidden)]
     pub fn try_charge_request(&self, bytes: usize) -> Option<Charge> {
         let is_next = self.line_of_requests.is_empty();
         is_next.then(|| self.requests.try_charge(bytes)).flatten()
     }
 
-    #[doc(hidden)]
     pub async fn charge_request<I: Io>(&self, io: &I, bytes: usize) -> Charge {
         let room = || self.requests.try_charge(bytes);
         self.line_of_requests.until(io, room).await
@@ -303,7 +299,6 @@ impl FrameMemory {
     }
 
     /// Unmaps the buffers for frames of several megabytes, unless such a frame has come since the last call or still has one.
-    #[doc(hidden)]
     pub fn release_unused(&self) {
         if !self.has_had_huge_frame.take() {
             (self.huge_buffers.borrow_mut()).take_if(|pool| pool.available() == pool.count());
@@ -367,7 +362,6 @@ impl FrameMemory {
     }
 
     /// A buffer for a recompressed batch, if there is room.
-    #[doc(hidden)]
     pub fn recompressed(&self, bytes: usize) -> Option<LargeBuffer> {
         self.buffer_in(&self.recompressed, bytes)
     }

@@ -80,7 +80,6 @@ impl<R> Outbox<R> {
     }
 
     /// Whether every response was sent.
-    #[doc(hidden)]
     pub fn is_drained(&self) -> bool {
         self.bytes.get() == 0
     }

@@ -52,13 +52,11 @@ impl Peer {
         }
     }
 
-    #[doc(hidden)]
     pub fn set_activity(&mut self, activity: Arc<Activity>) {
         self.activity = Some(activity);
     }
 
     /// Its entry among the broker's connections. `None` for the broker's own requests.
-    #[doc(hidden)]
     #[inline]
     pub fn activity(&self) -> Option<&Activity> {
         self.activity.as_deref()

@@ -72,7 +72,6 @@ impl<I: Io> Stream<I> {
         Stream::connect_with(io, socket, tls.config(), host, memory).await
     }
 
-    #[doc(hidden)]
     pub async fn connect_with(
         io: &I,
         socket: I::Socket,

@@ -10,12 +10,10 @@ mod reload;
 mod settings;
 mod stores;
 mod subject;
-mod verifier;
 
 pub use error::TlsError;
 pub use reload::reload_in_background;
 pub use settings::{ClientAuth, Password, TlsSettings};
-pub use verifier::AnyHostName;
 
 use super::principal::Principal;
 use control_api::tls::{ClientVerifier, ServerVerifier};

@@ -20,7 +20,6 @@ pub struct Acks<'a, I: Io> {
 impl<I: Io> Acks<'_, I> {
     /// The `acks` that a batch must reach. A successor would lack what only this leader has.
     #[inline]
-    #[doc(hidden)]
     pub fn required(&self, acks: i16, batch: &Appended, lease: &Lease) -> i16 {
         let leadership = self.leadership;
         if acks != 1 || leadership.is_alone() {

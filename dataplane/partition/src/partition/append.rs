@@ -25,7 +25,6 @@ pub struct ProduceOutcome {
 }
 
 impl ProduceOutcome {
-    #[doc(hidden)]
     pub fn refused(error: ErrorCode) -> Self {
         ProduceOutcome {
             error,
@@ -36,7 +35,6 @@ impl ProduceOutcome {
         }
     }
 
-    #[doc(hidden)]
     pub fn refused_with_log_start<I: Io>(error: ErrorCode, partition: &Partition<I>) -> Self {
         ProduceOutcome {
             log_start_offset: partition.earliest_offset().0,
@@ -46,7 +44,6 @@ impl ProduceOutcome {
 
     /// For an error of [`append`]. It has the log start offset where Kafka's response has.
     #[cold]
-    #[doc(hidden)]
     pub fn not_appended<I: Io>(
         error: ErrorCode,
         partition: &Partition<I>,
@@ -68,7 +65,6 @@ impl ProduceOutcome {
         }
     }
 
-    #[doc(hidden)]
     pub fn unless_superseded(self, lease: LeaseState) -> Self {
         let may_acknowledge = lease.may_acknowledge(self.is_replicated);
         match self.error {
@@ -153,7 +149,7 @@ pub fn append<I: Io>(
         -1 => Acknowledgement::AfterFlush,
         _ => Acknowledgement::FromMemory,
     };
-    let appended = partition.append_produced(batch, acknowledgement);
+    let appended = partition.append(batch, acknowledgement);
     let appended = appended.map_err(|error| match error {
         AppendError::Busy => Refused::Busy,
         AppendError::OutOfOrderSequence { expected, found } => {

@@ -41,7 +41,6 @@ impl<I: Io> Completeness<'_, I> {
     }
 
     /// The log was a prefix of the leader's in this epoch.
-    #[doc(hidden)]
     pub fn note_valid_in(&self, epoch: LeaderEpoch) {
         let epoch = Some(epoch).filter(|it| *it != LogPosition::NO_EPOCH);
         let known = self.state.valid_in.get().max(self.log.checkpoint_epoch());
@@ -50,13 +49,11 @@ impl<I: Io> Completeness<'_, I> {
     }
 
     /// The controllers have added this replica's leader epoch to the epoch chain.
-    #[doc(hidden)]
     pub fn note_begun(&self, epoch: LeaderEpoch) {
         self.state.begun.set(Some(epoch));
         self.note_valid_in(epoch);
     }
 
-    #[doc(hidden)]
     pub fn has_begun(&self, epoch: LeaderEpoch) -> bool {
         self.state.begun.get() == Some(epoch)
     }

@@ -152,7 +152,6 @@ impl<I: Io> Deletion<'_, I> {
     }
 
     /// How far DeleteRecords requests to this process have moved the log start.
-    #[doc(hidden)]
     pub fn requested_start(&self) -> Offset {
         self.state.requested.get().min(self.log.log_start())
     }
@@ -164,7 +163,6 @@ impl<I: Io> Deletion<'_, I> {
     }
 
     /// Whether a follower has missed a DeleteRecords that this leader acknowledged.
-    #[doc(hidden)]
     pub fn has_missed_deletion(&self, follower: BrokerId) -> bool {
         self.state.acknowledged.get() > self.state.inherited.get()
             && !self.has_followed_deletions(follower)

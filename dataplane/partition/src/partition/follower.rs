@@ -30,13 +30,7 @@ pub struct FollowerRole<'a, I: Io> {
 
 impl<I: Io> FollowerRole<'_, I> {
     /// Appends a batch of the leader's log as it is.
-    pub fn append_as_follower(&self, batch: &Batch<'_>) -> Result<Appended, AppendError> {
-        self.append_replicated(batch, Acknowledgement::AfterFlush)
-    }
-
-    /// As [`Self::append_as_follower`].
-    #[doc(hidden)]
-    pub fn append_replicated(
+    pub fn append_as_follower(
         &self,
         batch: &Batch<'_>,
         acknowledgement: Acknowledgement,
@@ -47,7 +41,7 @@ impl<I: Io> FollowerRole<'_, I> {
         let appended = self
             .log
             .appender()
-            .append_replicated(batch, acknowledgement);
+            .append_as_follower(batch, acknowledgement);
         self.leadership.add_load(batch.bytes.len());
         if batch.header.attributes.is_control() {
             flush_markers(self.io, self.log, self.leadership);
@@ -57,7 +51,6 @@ impl<I: Io> FollowerRole<'_, I> {
 
     /// Invalidates the replication slots that have this replica open, and returns the next one's
     /// number. A late truncation through an older slot would remove acknowledged records.
-    #[doc(hidden)]
     pub fn fence_slots(&self) -> u32 {
         let current = &self.leadership.current_slot;
         current.update(|it| it.wrapping_add(1));
@@ -66,7 +59,6 @@ impl<I: Io> FollowerRole<'_, I> {
     }
 
     #[inline]
-    #[doc(hidden)]
     pub fn is_current_slot(&self, number: u32) -> bool {
         self.leadership.current_slot.get() == number
     }
@@ -202,7 +194,6 @@ impl<I: Io> FollowerRole<'_, I> {
 
     /// See [`crate::log::ProducerTable::end_compacted_transactions`].
     #[inline]
-    #[doc(hidden)]
     pub fn end_compacted_transactions(&self, leader_high_watermark: Offset) {
         let transactions = self
             .log

@@ -36,7 +36,6 @@ pub struct ForeignBatch {
 
 impl ForeignBatch {
     /// Stands for a refused batch. The partition's shard only adds the log start offset.
-    #[doc(hidden)]
     pub fn refused(key: PartitionKey, error: ErrorCode) -> Self {
         ForeignBatch {
             key,
@@ -82,7 +81,6 @@ impl<I: Io> ForeignAppends<I> {
     }
 
     /// Appends each batch, or queues it behind those of its partition that wait for memory. Calls `reply` once all have an outcome.
-    #[doc(hidden)]
     pub fn begin(
         self: &Rc<Self>,
         request: ForeignRequest,
@@ -117,7 +115,6 @@ impl<I: Io> ForeignAppends<I> {
     }
 
     /// Whether batches for the partition wait for memory.
-    #[doc(hidden)]
     pub fn has_queued(&self, key: PartitionKey) -> bool {
         self.blocked.borrow().contains_key(&key)
     }

@@ -189,7 +189,6 @@ impl Default for EarlyBatches {
 impl EarlyBatches {
     /// `topic`: by id or by name, as the producer has it.
     #[cold]
-    #[doc(hidden)]
     pub fn refused(&self, topic: impl Hash, partition: i32, now: Instant) {
         let (place, mark) = self.place(topic, partition);
         // Rounded up, so that a batch which arrived before this one never counts as later.

@@ -37,7 +37,6 @@ impl<I: Io> LeaderRole<'_, I> {
     }
 
     /// A follower refuses this epoch's batches, because it knows a newer one.
-    #[doc(hidden)]
     pub fn note_superseded(&self, epoch: LeaderEpoch, follower: BrokerId, expects_metadata: bool) {
         if epoch != self.leadership.epoch() || !self.counts_on(follower) {
             return;
@@ -53,7 +52,6 @@ impl<I: Io> LeaderRole<'_, I> {
     }
 
     /// While the leader is resigning, it acknowledges only what the whole ISR has.
-    #[doc(hidden)]
     pub fn set_resigning(&self, is_resigning: bool) {
         if self.leadership.tenure.get() <= Tenure::Resigning {
             self.leadership.tenure.set(if is_resigning {
@@ -65,7 +63,6 @@ impl<I: Io> LeaderRole<'_, I> {
     }
 
     /// Whether this member of the ISR has every record that was acknowledged, also with `acks=1`.
-    #[doc(hidden)]
     pub fn has_all_acknowledged(&self, broker: BrokerId) -> bool {
         let stored = self
             .follower(broker)

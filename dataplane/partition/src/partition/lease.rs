@@ -85,7 +85,6 @@ pub fn needs_peers(image: &MetadataImage) -> bool {
 }
 
 impl Lease {
-    #[doc(hidden)]
     pub fn state(&self, now: Instant) -> LeaseState {
         match self.0.end.load(Ordering::Relaxed) {
             end if now.0 < end && self.is_isolated(now) => LeaseState::Isolated,
@@ -95,14 +94,12 @@ impl Lease {
         }
     }
 
-    #[doc(hidden)]
     pub fn is_revoked(&self) -> bool {
         self.0.end.load(Ordering::Relaxed) == 0
     }
 
     /// Whether a batch may be appended although the lease is not held. A refusal counts as a miss.
     #[cold]
-    #[doc(hidden)]
     pub fn allows_replicated(&self, is_replicated: bool, acks: i16, now: Instant) -> bool {
         let is_allowed =
             is_replicated && !self.is_revoked() && !(acks == -1 && self.is_isolated(now));
@@ -146,7 +143,6 @@ impl Lease {
 
     /// `lease_ms` is half a session. The doubt begins before the session can expire. It ends once
     /// followers would have told of a new leader, so that a controller outage does not slow `acks=1`.
-    #[doc(hidden)]
     pub fn review(&self, now: Instant, lease_ms: u64, is_stopping: bool) {
         let confirmed = self.confirmed_at();
         let doubt =
@@ -158,7 +154,6 @@ impl Lease {
     }
 
     /// Whether metadata that another broker has is unlikely to arrive here soon.
-    #[doc(hidden)]
     pub fn is_cut_off(&self, now: Instant) -> bool {
         now >= self.cut_off_at()
     }
@@ -171,31 +166,26 @@ impl Lease {
     }
 
     /// When this broker counts as cut off, unless a controller confirms its metadata before.
-    #[doc(hidden)]
     pub fn cut_off_at(&self) -> Instant {
         self.confirmed_at().after_ms(CUT_OFF_MS_MIN)
     }
 
     /// Whether other brokers have taken over from this one, which its metadata does not show.
-    #[doc(hidden)]
     #[inline]
     pub fn is_replaced(&self) -> bool {
         self.0.is_reported_fenced.load(Ordering::Relaxed) || self.0.successors.if_any().is_some()
     }
 
     /// Returns the previous value.
-    #[doc(hidden)]
     pub fn set_reported_fenced(&self, is_fenced: bool) -> bool {
         self.0.is_reported_fenced.swap(is_fenced, Ordering::Relaxed)
     }
 
-    #[doc(hidden)]
     #[inline]
     pub fn deleted_topics(&self) -> &DeletedTopics {
         &self.0.deleted_topics
     }
 
-    #[doc(hidden)]
     pub fn successors(&self) -> &Successors {
         &self.0.successors
     }

@@ -33,7 +33,6 @@ mod linger;
 mod marker_flush;
 pub mod min_isr;
 pub mod move_gate;
-mod moved;
 pub mod news;
 mod offsets;
 pub mod partitions;
@@ -289,7 +288,6 @@ impl<I: Io> Partition<I> {
     }
 
     #[inline]
-    #[doc(hidden)]
     pub fn tiering(&self) -> Tiering<'_, I> {
         Tiering {
             io: &self.io,
@@ -306,7 +304,6 @@ impl<I: Io> Partition<I> {
         Upkeep { log: &self.log }
     }
 
-    #[doc(hidden)]
     pub fn mobility(&self) -> &Mobility {
         &self.mobility
     }
@@ -392,12 +389,8 @@ impl<I: Io> Partition<I> {
     }
 
     /// Appends a batch that was checked. After [`AppendError::Busy`], await [`Partition::room`] and try again.
-    pub fn append(&self, batch: &Batch<'_>) -> Result<Appended, AppendError> {
-        self.append_produced(batch, Acknowledgement::FromMemory)
-    }
-
     #[inline]
-    fn append_produced(
+    pub fn append(
         &self,
         batch: &Batch<'_>,
         acknowledgement: Acknowledgement,
@@ -408,7 +401,7 @@ impl<I: Io> Partition<I> {
         let appended = self
             .log
             .appender()
-            .append_produced(batch, self.epoch(), acknowledgement);
+            .append_as_leader(batch, self.epoch(), acknowledgement);
         self.leadership.add_load(batch.bytes.len());
         if let Err(AppendError::Stalled) = appended {
             let refused = ErrorCode::KafkaStorageError;
@@ -425,7 +418,6 @@ impl<I: Io> Partition<I> {
     }
 
     /// As the leader: appends a mirror's batch, whose header has its final offsets, timestamps and leader epoch.
-    #[doc(hidden)]
     pub fn append_mirrored(&self, batch: &Batch<'_>) -> Result<Appended, AppendError> {
         if !self.leads()
             || batch.header.partition_leader_epoch != self.leader_epoch()
@@ -436,7 +428,7 @@ impl<I: Io> Partition<I> {
         let appended = self
             .log
             .appender()
-            .append_replicated(batch, Acknowledgement::AfterFlush)?;
+            .append_as_follower(batch, Acknowledgement::AfterFlush)?;
         self.leadership.add_load(batch.bytes.len());
         if !self.leadership.is_alone() {
             self.leadership.tell_streams();
@@ -461,7 +453,6 @@ impl<I: Io> Partition<I> {
         self.log.appender().room(bytes).await;
     }
 
-    #[doc(hidden)]
     pub fn has_blocked_appends(&self) -> bool {
         Rc::strong_count(&self.leadership.blocked_appends) > 1
     }
@@ -549,7 +540,6 @@ impl<I: Io> Partition<I> {
     }
 
     /// The watch reports the next change of what consumers may read, and of the leadership.
-    #[doc(hidden)]
     pub fn add_watch(&self, watch: fetch_watch::Watch) {
         self.leadership.watches.add(watch);
     }
@@ -589,7 +579,6 @@ impl<I: Io> Partition<I> {
     }
 
     /// Runs [`crate::log::Truncation::rescan`] if it is needed. A leader serves nothing meanwhile.
-    #[doc(hidden)]
     pub async fn rescan(self: Rc<Self>) {
         self.log.truncation().cut_has_ended().await;
         // The log reports its own failure.
@@ -604,7 +593,6 @@ impl<I: Io> Partition<I> {
 
     /// It may be true for a while after the repair.
     #[inline]
-    #[doc(hidden)]
     pub fn needs_repair(&self) -> bool {
         self.leadership.needs_repair.get()
     }
@@ -617,12 +605,10 @@ impl<I: Io> Partition<I> {
         self.log.is_stalled()
     }
 
-    #[doc(hidden)]
     pub fn metrics(&self) -> &PartitionMetrics {
         &self.metrics
     }
 
-    #[doc(hidden)]
     pub fn worklists(&self) -> &Membership {
         &self.leadership.worklists
     }

@@ -29,7 +29,6 @@ pub struct News {
     awaited_turns: Cell<u32>,
     pub changed: Event,
     /// Notified when there is deferred news again.
-    #[doc(hidden)]
     pub first_deferred: Event,
 }
 
@@ -79,23 +78,19 @@ impl News {
     }
 
     /// `None` unless something is queued, and all of it may wait.
-    #[doc(hidden)]
     pub fn deadline(&self) -> Option<Instant> {
         self.deadline.get()
     }
 
-    #[doc(hidden)]
     pub fn is_empty(&self) -> bool {
         self.awaited.borrow().is_empty() && self.others.borrow().is_empty()
     }
 
-    #[doc(hidden)]
     pub fn has_deferred(&self) -> bool {
         !self.deferred.borrow().is_empty()
     }
 
     /// Queues the partitions whose deferred news no turn has covered meanwhile.
-    #[doc(hidden)]
     pub fn release_deferred(&self) {
         for subscription in self.deferred.borrow_mut().drain(..) {
             subscription.release();
@@ -103,7 +98,6 @@ impl News {
     }
 
     /// As [`News::release_deferred`], for news that has waited since before the last call. A busy partition's next turn comes first.
-    #[doc(hidden)]
     pub fn release_old(&self) {
         self.deferred.borrow_mut().retain(|subscription| {
             let is_new = subscription.deferred_age.get() == Some(Age::New);
@@ -116,14 +110,12 @@ impl News {
     }
 
     /// Empties the queues, whose subscriptions keep this alive.
-    #[doc(hidden)]
     pub fn clear(&self) {
         self.release_deferred();
         while self.next().is_some() {}
     }
 
     /// The numbers that [`News::next`] will most likely return next, if there are enough of them to prefetch.
-    #[doc(hidden)]
     pub fn upcoming(&self) -> SmallVec<[u32; WINDOW]> {
         let (awaited, others) = (self.awaited.borrow(), self.others.borrow());
         if awaited.len() + others.len() < WINDOW_MIN {

@@ -29,25 +29,16 @@ pub struct Partitions<I: Io> {
     pub io: I,
     /// Until when this process may append and acknowledge.
     pub lease: Lease,
-    #[doc(hidden)]
     pub early: EarlyBatches,
     pub answer_memory: AnswerMemory,
-    #[doc(hidden)]
     pub remote: RemoteTier<I>,
-    #[doc(hidden)]
     pub tier_inbox: TierInbox,
     pub(crate) inspector: Inspector,
-    #[doc(hidden)]
     pub linger: Linger,
-    #[doc(hidden)]
     pub min_isr: MinIsr,
-    #[doc(hidden)]
     pub move_gate: MoveGate,
-    #[doc(hidden)]
     pub cut_gate: CutGate,
-    #[doc(hidden)]
     pub routes: RefCell<Routes<I>>,
-    #[doc(hidden)]
     pub transaction_metrics: TransactionMetrics,
     pub wanted_markers: WantedMarkers,
     pub uncommitted_deletions: Rc<UncommittedDeletions>,
@@ -68,7 +59,6 @@ impl<I: Io> Partitions<I> {
         Self::with_remote(io, lease, early, answer_memory, transaction_metrics, remote)
     }
 
-    #[doc(hidden)]
     pub fn with_remote(
         io: I,
         lease: Lease,
@@ -97,12 +87,10 @@ impl<I: Io> Partitions<I> {
         }
     }
 
-    #[doc(hidden)]
     pub fn topic_named(&self, name: &str) -> Option<Rc<TopicRoute<I>>> {
         self.routes.borrow().named(name).cloned()
     }
 
-    #[doc(hidden)]
     pub fn topic_with_id(&self, id: TopicId) -> Option<Rc<TopicRoute<I>>> {
         self.routes.borrow().with_id(id).cloned()
     }
@@ -141,7 +129,6 @@ impl<I: Io> Partitions<I> {
     }
 
     /// Where the partition is on this broker.
-    #[doc(hidden)]
     pub fn place_of(&self, key: PartitionKey) -> Result<Place<I>, ErrorCode> {
         let route = self.topic_with_id(key.topic);
         let route = route.ok_or(ErrorCode::UnknownTopicId)?;
@@ -149,13 +136,11 @@ impl<I: Io> Partitions<I> {
     }
 
     /// The partition, where this shard holds it and this broker leads it.
-    #[doc(hidden)]
     pub fn held_here(&self, key: PartitionKey) -> Result<Rc<Partition<I>>, ErrorCode> {
         self.readable_here(key, &Readable::Leader)
     }
 
     /// The partition, where this shard holds a replica that may be read.
-    #[doc(hidden)]
     pub fn readable_here(
         &self,
         key: PartitionKey,

@@ -9,7 +9,6 @@ const WARNING_INTERVAL_MS: u64 = 600_000;
 
 impl<I: Io> Partitions<I> {
     /// Publishes the use of the producers' budget.
-    #[doc(hidden)]
     pub fn review_producers(&self, logs: &LogShared, shard: &str) {
         let (budget, metrics) = (&logs.producers, &self.transaction_metrics);
         let (producers, producers_max) = (budget.producers(), budget.producers_max());

@@ -88,7 +88,6 @@ impl ReadOutcome {
         self.records.bytes
     }
 
-    #[doc(hidden)]
     pub fn visible_end(&self, isolation: Isolation) -> Offset {
         Offset(match isolation {
             Isolation::ReadUncommitted => self.high_watermark,

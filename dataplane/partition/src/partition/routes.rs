@@ -40,7 +40,6 @@ pub enum Readable {
 
 impl Readable {
     /// Any replica, with none preferred.
-    #[doc(hidden)]
     pub fn any() -> Readable {
         let near = Arc::default();
         Readable::Any { near }
@@ -92,20 +91,10 @@ impl<I: Io> TopicRoute<I> {
     }
 
     /// Whether this shard is to lead the partition, and does not serve it yet.
-    #[doc(hidden)]
     pub fn is_pending(&self, partition: i32) -> bool {
         let slots = self.slots.borrow();
         let slot = usize::try_from(partition).ok().and_then(|it| slots.get(it));
         matches!(slot, Some(PartitionSlot::NotReady))
-    }
-
-    /// Whether a partition has the replicas in sync that `acks=all` wants.
-    #[deprecated(note = "counts the replicas that a reassignment is adding; see `min_isr_cap`")]
-    pub fn has_enough_in_sync(&self, partition: i32) -> bool {
-        let record = usize::try_from(partition)
-            .ok()
-            .and_then(|number| self.record.partitions.get(number));
-        record.is_some_and(|record| record.in_sync.len() >= in_sync_min(&self.config, record))
     }
 
     /// Where a replica is on this broker that may be read, or the error code that a client gets instead.
@@ -122,7 +111,6 @@ impl<I: Io> TopicRoute<I> {
     }
 
     /// As [`TopicRoute::replica`], without touching the partition. `None`: this shard holds it.
-    #[doc(hidden)]
     pub fn other_shard(
         &self,
         partition: i32,

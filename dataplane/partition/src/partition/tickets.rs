@@ -23,17 +23,14 @@ pub enum Ticket {
 }
 
 impl Ticket {
-    #[doc(hidden)]
     pub fn open(first_offset: Offset) -> Ticket {
         Ticket::Open((first_offset.0 as u32).to_le_bytes())
     }
 
-    #[doc(hidden)]
     pub fn verified(number: i32) -> Ticket {
         Ticket::Verified(number.to_le_bytes())
     }
 
-    #[doc(hidden)]
     pub fn added(number: i32) -> Ticket {
         Ticket::Added(number.to_le_bytes())
     }

@@ -47,7 +47,6 @@ pub struct Transactions<'a, I: Io> {
 
 impl<I: Io> Partition<I> {
     #[inline]
-    #[doc(hidden)]
     pub fn transactions(&self) -> Transactions<'_, I> {
         Transactions {
             io: &self.io,
@@ -121,7 +120,7 @@ impl<I: Io> Transactions<'_, I> {
         let batch = batch.map_err(|error| Refused::Code(error.code()))?;
         let appended = self
             .partition
-            .append_produced(&batch, Acknowledgement::AfterFlush);
+            .append(&batch, Acknowledgement::AfterFlush);
         let appended = appended.map_err(|error| match error {
             AppendError::Busy => Refused::Busy,
             other => Refused::Code(errors::append_error_code(&other)),

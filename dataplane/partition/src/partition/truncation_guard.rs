@@ -127,7 +127,6 @@ impl<I: Io> TruncationGuard<'_, I> {
     }
 
     /// Whether the guard waits for the controllers, or has refused and may count as diverged later.
-    #[doc(hidden)]
     pub fn is_truncation_undecided(&self) -> bool {
         matches!(
             self.decision(),
@@ -142,7 +141,6 @@ impl<I: Io> TruncationGuard<'_, I> {
 
     /// Asks for the high watermark in the broker's checkpoint to be lowered to what a truncation at `to` keeps, and returns whether it
     /// has been. Otherwise a crash just after the truncation would look like a loss of records.
-    #[doc(hidden)]
     pub fn lower_stored_watermark(&self, to: Offset) -> bool {
         let keeps_nothing =
             self.completeness.lacks_prefix() || self.log.truncation().is_emptied_by_truncation(to);
@@ -160,7 +158,6 @@ impl<I: Io> TruncationGuard<'_, I> {
         cap.is_stored
     }
 
-    #[doc(hidden)]
     pub fn watermark_cap(&self) -> Option<WatermarkCap> {
         let cap = self.state.cap.get();
         cap.filter(|it| {
@@ -168,7 +165,6 @@ impl<I: Io> TruncationGuard<'_, I> {
         })
     }
 
-    #[doc(hidden)]
     pub fn confirm_watermark_cap(&self, mut cap: WatermarkCap) {
         if self.state.cap.get() == Some(cap) {
             cap.is_stored = true;

@@ -40,7 +40,6 @@ impl<I: Io> Upkeep<'_, I> {
     }
 
     /// The pacing steps that one scan for expired producers takes.
-    #[doc(hidden)]
     pub fn producer_expiry_steps(&self) -> usize {
         self.log.producer_table().producer_count() / 16
     }

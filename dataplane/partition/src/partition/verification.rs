@@ -184,7 +184,6 @@ impl<I: Io> Verification<'_, I> {
     }
 
     /// The recovery rule has compared the logs before the election, so there is nothing to verify after it.
-    #[doc(hidden)]
     pub fn skip(&self) {
         self.state.is_verified.set(true);
         self.state.roll_call.set_due(false);

@@ -4,9 +4,8 @@
 //! response, and its charge, until no connection is sending it. If clients that do not read have
 //! filled the cache, a response is charged to its own connection, which a shortage can close.
 
-use crate::io::{Buffer, Charge, Gather, GatherPart, Io, MemoryBudget};
+use crate::io::{ResponseErrors, Buffer, Charge, Gather, GatherPart, Io, MemoryBudget};
 use crate::limits::FRESH_STEP_BYTES;
-use crate::request::error_count;
 use crate::request::errors::RequestError;
 use crate::request::memory::RequestMemory;
 use crate::request::respond::AnswerTo;
@@ -64,7 +63,7 @@ struct Response {
     head: Vec<u8>,
     throttle_at: Option<usize>,
     body: Buffer,
-    last_error: i16,
+    errors: ResponseErrors,
 }
 
 impl SharedResponses {
@@ -77,13 +76,13 @@ impl SharedResponses {
         }
     }
 
-    /// `encode` builds the response and returns its last error code. Without a key it is not shared.
+    /// `encode` builds the response. Without a key it is not shared.
     pub(super) async fn respond<I: Io>(
         &self,
         io: &I,
         key: Option<Key>,
         to: AnswerTo,
-        encode: impl AsyncFnOnce(&mut Gather) -> Result<i16, RequestError>,
+        encode: impl AsyncFnOnce(&mut Gather) -> Result<(), RequestError>,
     ) -> Result<Gather, RequestError> {
         let find = || self.find(key.as_ref()?, to);
         if let Some(found) = find() {
@@ -94,8 +93,8 @@ impl SharedResponses {
             return Ok(found);
         }
         let mut encoded = Gather::default();
-        let last_error = encode(&mut encoded).await?;
-        let Some(response) = Response::copy_of(&encoded, last_error).await else {
+        encode(&mut encoded).await?;
+        let Some(response) = Response::copy_of(&encoded).await else {
             return Ok(encoded);
         };
         drop(encoded);
@@ -111,7 +110,6 @@ impl SharedResponses {
     fn find(&self, key: &Key, to: AnswerTo) -> Option<Gather> {
         let entries = self.entries.borrow();
         let response = &entries.iter().find(|it| it.key.matches(key))?.response;
-        error_count::note(response.last_error);
         Some(response.for_client(to))
     }
 
@@ -157,7 +155,7 @@ impl Key {
 
 impl Response {
     /// `None` if the system has no memory to map.
-    async fn copy_of(encoded: &Gather, last_error: i16) -> Option<Response> {
+    async fn copy_of(encoded: &Gather) -> Option<Response> {
         let throttle_at = encoded.throttle_at;
         let head_bytes = throttle_at.map_or(CORRELATION_ID.end, |at| at + size_of::<i32>());
         let (head, rest) = encoded.inline.split_at(head_bytes);
@@ -172,7 +170,7 @@ impl Response {
             head: head.to_vec(),
             throttle_at,
             body,
-            last_error,
+            errors: encoded.errors,
         })
     }
 
@@ -180,6 +178,7 @@ impl Response {
         let mut answer = Gather::of(self.head.clone());
         answer.inline[CORRELATION_ID].copy_from_slice(&to.correlation_id.to_be_bytes());
         answer.throttle_at = self.throttle_at;
+        answer.errors = self.errors;
         let body = self.body.slice(0..self.body.len());
         answer.parts.push(GatherPart::Shared(body));
         answer

@@ -2,8 +2,8 @@
 
 use super::{Fed, Sender};
 use crate::io::Io;
-use crate::replica::protocol::Refusal;
-use crate::replica::protocol::new_leader::NewLeader;
+use crate::partition::successors::Successor;
+use crate::replica::protocol::{Refusal, Slot};
 
 /// A follower that is not ready for this long is logged.
 const REFUSALS_MS_MAX: u64 = 10_000;
@@ -11,13 +11,13 @@ const REFUSALS_MS_MAX: u64 = 10_000;
 const METADATA_DELAY_MS_MAX: u64 = 500;
 
 impl<I: Io> Sender<I> {
-    pub(super) fn record_successor(&self, frame: NewLeader) {
+    pub(super) fn record_successor(&self, slot: Slot, successor: Successor) {
         let lease = &self.shard.partitions.lease;
         if lease.is_cut_off(self.io.now())
-            && frame.successor.broker != self.shard.broker
-            && let Some(fed) = self.with_slot(frame.slot)
+            && successor.broker != self.shard.broker
+            && let Some(fed) = self.with_slot(slot)
         {
-            lease.successors().record(fed.key, frame.successor);
+            lease.successors().record(fed.key, successor);
         }
     }
 

@@ -18,7 +18,10 @@ use futures::future::{join, join_all};
 
 use crate::io::{Instant, Io};
 use crate::messages::backup::{BackupRequest, BackupResponse, Sample};
-use crate::replica::probe::call_for_backup;
+use crate::messages::broker::{BrokerRequest, BrokerResponse};
+use crate::shard::broker_calls::{APPEND_BYTES_MAX, CallError, Class};
+use crate::shard::services::Services;
+use control_api::codec;
 use crate::shard::Shard;
 use crate::task::select;
 
@@ -158,4 +161,23 @@ fn against_image(image: &MetadataImage, mut sample: Sample) -> Option<Sample> {
         sample.start = sample.start.max(remote.end());
     }
     (record.leader_epoch.0 == sample.leader_epoch).then_some(sample)
+}
+
+/// Sends the request to all shards of another broker.
+async fn call_for_backup<I: Io>(
+    services: &Services<I>,
+    broker: BrokerId,
+    request: &BackupRequest,
+) -> Result<BackupResponse, CallError> {
+    let level = services.image().feature_level;
+    let body = codec::encode_at(level, &BrokerRequest::Backup(request.clone()));
+    if body.len() > APPEND_BYTES_MAX {
+        return Err(CallError::TooLarge);
+    }
+    let calls = &services.transaction_router.broker_calls;
+    let mut call = calls.enqueue(broker, Class::ShareGroups, body)?;
+    match call.response().await? {
+        BrokerResponse::Backup(response) => Ok(response),
+        _ => Err(CallError::Unreachable),
+    }
 }

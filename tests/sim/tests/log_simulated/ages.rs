@@ -20,7 +20,7 @@ async fn append_checked(log: &Log<SimIo>, bytes: &[u8]) {
         batch.set_times(&batch.validate().unwrap().unwrap());
         match log
             .appender()
-            .append_as_leader(&batch, log.latest_epoch().unwrap())
+            .append_as_leader(&batch, log.latest_epoch().unwrap(), Acknowledgement::FromMemory)
         {
             Ok(_) => return,
             Err(AppendError::Busy) => log.appender().room(bytes.len()).await,

@@ -15,7 +15,7 @@ use control_api::message::{
     ControlError, QuorumChange, QuorumMember, QuorumStatus, RaftGroupStatus, Response,
 };
 use controlplane::command::{
-    Command, ExtraMetaCommand, ExtraOffsetsCommand, MetaCommand, OffsetsCommand, proposed,
+    Command, MetaCommand, OffsetsCommand, proposed,
 };
 use controlplane::handlers::{Backend, HandlerState, Handlers, RaftGroup};
 use controlplane::meta::MetaState;
@@ -113,23 +113,10 @@ impl Backend for SimBackend<'_> {
         Ok(self.control.borrow_mut().propose(&command))
     }
 
-    async fn propose_extra(&self, command: &ExtraMetaCommand) -> Result<Response, ControlError> {
-        let command = logged(command, self.meta(MetaState::feature_level))?;
-        Ok(self.control.borrow_mut().propose_extra(&command))
-    }
-
     async fn propose_offsets(&self, command: &OffsetsCommand) -> Result<Response, ControlError> {
         let command = logged(command, self.offsets(OffsetsState::feature_level))?;
         tracing::debug!(?command, "applying");
         Ok(self.control.borrow_mut().offsets.apply(&command))
-    }
-
-    async fn propose_extra_offsets(
-        &self,
-        command: &ExtraOffsetsCommand,
-    ) -> Result<Response, ControlError> {
-        let command = logged(command, self.offsets(OffsetsState::feature_level))?;
-        Ok(self.control.borrow_mut().offsets.apply_extra(&command))
     }
 
     /// Both groups report the log of `meta`, because `offsets` has none here.

@@ -49,7 +49,6 @@ pub enum StoreConfig {
 
 /// The headers that an S3 bucket may demand of each upload.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct UploadOptions {
     /// The value of `x-amz-server-side-encryption`.
     pub encryption: Option<String>,

@@ -37,7 +37,6 @@ impl<I: Io> Log<I> {
 impl<'a, I: Io> Cleaner<'a, I> {
     /// For a reader that must not see a value and then miss its tombstone. A pass that is running
     /// only removes tombstones whose values are gone already.
-    #[doc(hidden)]
     pub fn hold_tombstones(&self) -> TombstoneHold<'a> {
         self.status.hold_tombstones()
     }
@@ -124,7 +123,6 @@ impl<'a, I: Io> Cleaner<'a, I> {
     }
 
     /// Batches below this offset may have been cleaned before this replica copied them.
-    #[doc(hidden)]
     pub fn copied_end(&self) -> Offset {
         self.status
             .state
@@ -134,7 +132,6 @@ impl<'a, I: Io> Cleaner<'a, I> {
     }
 
     /// Tombstones and commit markers below this offset may have been removed.
-    #[doc(hidden)]
     pub fn removed_tombstones_end(&self) -> Offset {
         let state = self.status.state.borrow();
         let retention_ms = self
@@ -166,7 +163,6 @@ impl<'a, I: Io> Cleaner<'a, I> {
     }
 
     /// As a leader: the lowest cleaned offset among the assigned replicas.
-    #[doc(hidden)]
     pub fn set_replicas_cleaned(&self, cleaned: Offset) {
         self.status.replicas_cleaned.set(Some(cleaned));
     }

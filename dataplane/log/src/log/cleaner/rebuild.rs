@@ -52,7 +52,6 @@ impl<I: Io> Corruption<'_, I> {
 
     /// The corrupt ranges that recovery has skipped and that a new leader epoch follows. That epoch,
     /// and others before it, may really start inside the range.
-    #[doc(hidden)]
     pub fn ranges_before_epochs(&self) -> Vec<Range<Offset>> {
         let mut merged: Vec<Range<Offset>> = Vec::new();
         if !self.log.0.checkpointer.is_held() {

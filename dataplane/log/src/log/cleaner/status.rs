@@ -36,7 +36,6 @@ pub(super) struct Mapping {
 
 /// Keeps the tombstones whose values the log still had when it was taken, until it is dropped.
 #[must_use]
-#[non_exhaustive]
 pub struct TombstoneHold<'a> {
     status: &'a CleanerStatus,
 }

@@ -127,7 +127,6 @@ impl SpareSegments {
     }
 
     /// Records need the space more than a prepared file does.
-    #[doc(hidden)]
     pub async fn remove_one_if_short<I: Io>(&self, io: &I, disk: &DiskSpace) {
         if disk.can_preallocate(self.bytes / 4) {
             return;

@@ -35,7 +35,6 @@ impl<I: Io> ProducerTable<'_, I> {
         self.producers.borrow().active()
     }
 
-    #[doc(hidden)]
     pub fn knows_next_sequence(&self, producer_id: i64) -> bool {
         self.producers.borrow().is_current(producer_id)
     }
@@ -106,13 +105,11 @@ impl<I: Io> ProducerTable<'_, I> {
         ended.len()
     }
 
-    #[doc(hidden)]
     pub fn producer_count(&self) -> usize {
         self.producers.borrow().len()
     }
 
     /// Frees the memory that a burst of markers has left, and updates the shard's budget after an expiry or a truncation.
-    #[doc(hidden)]
     pub fn trim_producers(&self) {
         if self.state.is_truncating() {
             return;

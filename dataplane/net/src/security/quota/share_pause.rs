@@ -10,7 +10,6 @@ use super::{QuotaClient, Quotas, SharePause};
 use crate::io::Instant;
 use crate::metrics::quotas::QuotaMetrics;
 
-#[doc(hidden)]
 impl Quotas {
     pub fn pause_shares(&self, image: &MetadataImage, client: QuotaClient<'_>, until: Instant) {
         let limit = self.limits(&image.security.quotas, client).fetch;

@@ -88,18 +88,15 @@ impl SaslServer {
         &self.mechanisms
     }
 
-    #[doc(hidden)]
     pub fn failure_delay_ms(&self) -> u64 {
         self.failure_delay_ms
     }
 
-    #[doc(hidden)]
     pub fn jwt(&self) -> Option<&Arc<JwtValidator>> {
         self.jwt.as_ref()
     }
 
     /// How long a session lasts whose credential expires in `credential_ms` (KIP-368). `None` means forever.
-    #[doc(hidden)]
     pub fn session_ms(&self, credential_ms: Option<u64>) -> Option<u64> {
         credential_ms.into_iter().chain(self.session_ms_max).min()
     }

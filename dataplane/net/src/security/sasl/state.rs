@@ -117,7 +117,6 @@ impl SaslState {
     }
 
     /// Starts an exchange. `mechanism` is `None` if the listener does not offer the one that the client named.
-    #[doc(hidden)]
     pub fn handshake(
         &mut self,
         mechanism: Option<Mechanism>,
@@ -148,20 +147,17 @@ impl SaslState {
     }
 
     /// `None` outside an exchange. The caller must follow up with `continue_with`, `complete` or `fail`.
-    #[doc(hidden)]
     pub fn take_step(&mut self) -> Option<(Mechanism, Step)> {
         let exchange = self.exchange.as_mut()?;
         Some((exchange.mechanism, std::mem::take(&mut exchange.step)))
     }
 
-    #[doc(hidden)]
     pub fn continue_with(&mut self, step: Step) {
         if let Some(exchange) = &mut self.exchange {
             exchange.step = step;
         }
     }
 
-    #[doc(hidden)]
     pub fn complete(&mut self, expires_at: Option<Instant>) {
         if let Some(exchange) = self.exchange.take() {
             self.session = Some(Session {
@@ -171,7 +167,6 @@ impl SaslState {
         }
     }
 
-    #[doc(hidden)]
     pub fn fail(&mut self) {
         self.exchange = None;
         self.has_failed = true;

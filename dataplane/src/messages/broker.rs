@@ -1,0 +1,61 @@
+//! The requests that brokers send each other, and their responses. Errors are Kafka's error codes.
+
+use control_api::ids::{RegisteredBroker, TopicId};
+use control_api::transactions::PartitionId;
+use control_api::transactions::calls::{AdmitRequest, Admitted, MarkerSafety, WriteMarkersRequest};
+
+use super::backup::{BackupRequest, BackupResponse};
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum BrokerRequest {
+    Admit(AdmitRequest),
+    WriteMarkers(WriteMarkersRequest),
+    /// Appends one batch of dead letters with `acks=all`.
+    Append {
+        partition: PartitionId,
+        batch: Vec<u8>,
+    },
+    /// Asks a leader for high watermarks.
+    ListEnds(Vec<PartitionId>),
+    /// Asks whether the sender is fenced, and which of these topics exist (`replica/probe.rs`).
+    Probe {
+        broker: RegisteredBroker,
+        topics: Vec<TopicId>,
+    },
+    Backup(BackupRequest),
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum BrokerResponse {
+    Admitted(Admitted),
+    /// For each marker in order, the safety that it has reached or an error code.
+    MarkersWritten(Vec<Result<MarkerSafety, i16>>),
+    /// The error code of the whole request.
+    Failed(i16),
+    Appended,
+    /// For each partition in order, its high watermark or an error code.
+    Ends(Vec<Result<i64, i16>>),
+    Backup(BackupResponse),
+}
+
+control_api::formats! {
+    enum BrokerRequest {
+        184 Admit(AdmitRequest),
+        185 WriteMarkers(WriteMarkersRequest),
+        186 Append { partition: PartitionId, batch: Vec<u8> },
+        187 ListEnds(Vec<PartitionId>),
+        182 Probe { broker: RegisteredBroker, topics: Vec<TopicId> },
+        180 Backup(BackupRequest),
+    }
+}
+
+control_api::formats! {
+    enum BrokerResponse {
+        188 Admitted(Admitted),
+        189 MarkersWritten(Vec<Result<MarkerSafety, i16>>),
+        190 Failed(i16),
+        191 Appended,
+        183 Ends(Vec<Result<i64, i16>>),
+        181 Backup(BackupResponse),
+    }
+}
