@@ -8,6 +8,7 @@ from driver.suites.balancing import Balancing
 from driver.suites.base import Suite
 from driver.suites.compaction import Compaction
 from driver.suites.incidents import Incidents
+from driver.suites.instructions import Instructions
 from driver.suites.keyed import Keyed
 from driver.suites.mirror import Mirror
 from driver.suites.profiles import Profiles
@@ -36,6 +37,7 @@ SUITES: list[type[Suite]] = [
     Published,
     Sweep,
     Temporary,
+    Instructions,
 ]
 
 

@@ -93,7 +93,7 @@ class Lab:
 
     def with_topic(self, name: str, workload: Workload, topic: str | None = None) -> Server:
         server = self.server(name, workload.brokers)
-        server.use_topic(workload.partitions, workload.replicas, SERVERS[name].configs, topic)
+        server.use_topic(workload.partitions, workload.replicas, SERVERS[name].configs | dict(workload.configs), topic)
         return server
 
     @contextlib.contextmanager

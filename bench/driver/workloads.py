@@ -14,7 +14,7 @@ KEYED_PRODUCERS = 4
 PEAK_BUFFERED_RECORDS = 5000
 
 Client = Literal["franz-go", "java", "librdkafka", "sarama"]
-Kind = Literal["produce", "end-to-end", "backlog", "idle", "restart", "perf-test", "transactions"]
+Kind = Literal["produce", "end-to-end", "backlog", "idle", "restart", "perf-test", "transactions", "generated"]
 
 
 @dataclass(frozen=True)
@@ -40,6 +40,10 @@ class Workload:
     limited: bool = False
     # Whether the load is so low that write-back starts only when records are old. Runs then wait for that steady state.
     settles: bool = False
+    # For the kind `generated`: the arguments of `millrace-bench`, and those of a second one that loads the server meanwhile.
+    arguments: str = ""
+    background: str = ""
+    configs: tuple[tuple[str, str], ...] = ()
 
 
 def keyed(partitions: int, variant: str | None = None, peak: bool = False) -> Workload:
@@ -81,6 +85,23 @@ def restart(partitions: int) -> Workload:
     return replace(keyed(partitions, peak=True), name=f"restart-{partitions}", title=title, kind="restart")
 
 
+def sustained(name: str, acks: str) -> Workload:
+    """The segments are small enough for retention to run within a minute on a slow disk."""
+    arguments = f"produce --connections 8 --in-flight 8 --batch-bytes 64k --acks {acks}"
+    configs = (("segment.bytes", str(128 << 20)), ("retention.bytes", str(256 << 20)))
+    return Workload(name, f"64 KiB batches with acks={acks}, while retention runs", 8, "generated", arguments=arguments, configs=configs)
+
+
+def commits(name: str, title: str, partitions: int, flags: str, background: str = "") -> Workload:
+    title = f"Offset commits, {title}"
+    return Workload(name, title, partitions, "generated", arguments=f"offsets {flags}", background=background and f"offsets {background}")
+
+
+MANY_GROUPS = "--groups 1000 --partitions 10 --connections 200"
+ONE_GROUP = "--groups 1 --partitions 1 --connections 1 --commits-per-second 50"
+LARGE_COMMITS = "--groups 50 --partitions 1000 --connections 50 --in-flight 1"
+SMALL_COMMITS = "--groups 100 --partitions 10 --connections 8 --in-flight 100"
+
 # In the order in which they run. Those that are compared with each other are adjacent, and so are those that need Kafka.
 WORKLOADS = {
     workload.name: workload
@@ -101,6 +122,13 @@ WORKLOADS = {
         transactions("librdkafka", 1),
         transactions("java", 1),
         transactions("franz-go", 1),
+        sustained("sustained-kept", "1"),
+        sustained("sustained-flushed", "all"),
+        commits("offset-commits", "1,000 groups, peak", 10, f"{MANY_GROUPS} --in-flight 1"),
+        commits("offset-commits-p99", "1,000 groups, 50,000 offsets/s", 10, f"{MANY_GROUPS} --commits-per-second 50000"),
+        commits("offset-commits-alone", "one group", 1, ONE_GROUP),
+        commits("offset-commits-beside-large", "one group beside large commits", 1000, ONE_GROUP, LARGE_COMMITS),
+        commits("offset-commits-beside-small", "one group beside small commits", 10, ONE_GROUP, SMALL_COMMITS),
         Workload("latency-1", "1,000 records/s to a consumer of 1 partition", 1, "end-to-end", rate=1000, linger_ms=0),
         Workload("latency-100", "5,000 records/s to a consumer of 100 partitions", 100, "end-to-end", keyed=True, rate=5000, linger_ms=0),
         Workload("idle-5000", "Idle broker, 5,000 partitions", 5000, "idle", settles=True),

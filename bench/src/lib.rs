@@ -12,46 +12,38 @@
 //!    stamp  filler  codec  keys  idempotence what records and batches are made of
 //!    meter  run  report  process             what is counted, shown and written
 //!    window                                  which requests are in flight
-//!    one_record                              a single record, for failover
 //! offsets  groups                            commits of many groups, and what is asked of their coordinators
-//! failover                                   the time that a killed process is missed
-//! compare                                    this program itself as a child, against two targets in turns
-//! suite                                      the target table: every run of it is one of the commands here, in a process of its own
-//! page                                       `report`: one HTML page from the results of all the others
-//! sink                                       the ceiling from a socket to the disk: a server on the broker's reactor, its twins, and its client
-//! limits                                     the host's ceilings: loopback, disk, memory, wakes, and the sinks
+//! instructions                               the client of `scripts/bench --instructions`
+//! floor                                      `sink`: the least work that a durable produce path must do
+//! limits                                     the host's limits: loopback, disk, memory and wakeups
 //! ```
 
 pub mod answers;
 pub mod bounds;
 pub mod codec;
-pub mod compare;
 pub mod consume;
 pub mod e2e;
-pub mod failover;
 pub mod fetch;
 pub mod filler;
+pub mod floor;
 pub mod follow;
 pub mod groups;
 pub mod idempotence;
+pub mod instructions;
 pub mod keys;
 pub mod lanes;
 pub mod limits;
 pub mod meter;
 pub mod offsets;
-pub mod one_record;
 pub mod open;
-pub mod page;
 pub mod process;
 pub mod produce;
 pub mod ramp;
 pub mod report;
 pub mod run;
 pub mod shares;
-pub mod sink;
 pub mod smoke;
 pub mod stamp;
-pub mod suite;
 pub mod timer;
 pub mod topic;
 pub mod units;

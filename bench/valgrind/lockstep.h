@@ -1,6 +1,6 @@
 /* Makes a broker with one shard run the same instructions for the same requests, whatever the
- * speed of the host. bench/src/suite/lockstep.rs sends the commands, through the loopback port in
- * BENCH_LOCKSTEP_PORT. Without that variable nothing here has an effect.
+ * speed of the host. bench/src/instructions/lockstep.rs sends the commands, through the loopback
+ * port in BENCH_LOCKSTEP_PORT. Without that variable nothing here has an effect.
  *
  * - The broker's clock stops on command, so no timer or heartbeat fires during a count.
  * - File operations complete in the turn that submits them.

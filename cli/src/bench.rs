@@ -4,13 +4,11 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use bench::{
-    compare, consume, e2e, failover, limits, offsets, page, produce, ramp, sink, smoke, suite,
-};
+use bench::{consume, e2e, floor, instructions, limits, offsets, produce, ramp, smoke};
 use clap::{CommandFactory, Parser, Subcommand};
 use kafka_client::settings::Settings;
 
-/// Load generator and benchmark suite for Millrace and other Kafka brokers.
+/// Load generator for Millrace and other Kafka brokers.
 #[derive(Parser)]
 #[command(name = "millrace-bench", version)]
 struct Arguments {
@@ -29,7 +27,7 @@ enum Command {
     Produce(produce::Arguments),
     /// Consume a topic from start to end, once or repeatedly
     Consume(consume::Arguments),
-    /// Measure this host's limits: loopback, disk, memory, thread wakeups and the baseline server
+    /// Measure this host's limits: loopback, disk, memory and thread wakeups
     Limits(limits::Arguments),
     /// Measure end-to-end latency from producer to consumers at a fixed rate
     E2e(e2e::Arguments),
@@ -37,18 +35,11 @@ enum Command {
     Ramp(ramp::Arguments),
     /// Measure offset commit throughput and latency across many groups
     Offsets(offsets::Arguments),
-    /// Kill a process and measure how long produce and offset commits take to recover
-    Failover(failover::Arguments),
-    /// Run the same workload against two clusters in alternating rounds
-    Compare(compare::Arguments),
-    /// Generate an HTML report from JSON results
-    Report(page::Arguments),
-    /// Run the baseline server (sink), which only copies frames from sockets to a file
-    Sink(sink::server::Arguments),
-    /// Generate load for a sink
-    SinkLoad(sink::load::Arguments),
-    /// Run the benchmark suite, which compares Millrace with baselines measured on this host
-    Suite(suite::Arguments),
+    /// Run the floor: a server that does the least work that a durable produce request needs
+    Sink(floor::Arguments),
+    /// The client of `scripts/bench --instructions`
+    #[command(hide = true)]
+    Instructions(instructions::Arguments),
 }
 
 /// The command line, for the reference and the man pages.
@@ -73,12 +64,8 @@ pub fn main() -> ExitCode {
         Command::E2e(arguments) => e2e::run(arguments),
         Command::Ramp(arguments) => ramp::run(arguments),
         Command::Offsets(arguments) => offsets::run(arguments),
-        Command::Failover(arguments) => failover::run(arguments),
-        Command::Compare(arguments) => compare::run(arguments),
-        Command::Report(arguments) => page::run(arguments),
-        Command::Sink(arguments) => sink::server::run(arguments),
-        Command::SinkLoad(arguments) => sink::load::run(arguments),
-        Command::Suite(arguments) => suite::run(arguments),
+        Command::Sink(arguments) => floor::run(arguments),
+        Command::Instructions(arguments) => instructions::run(arguments),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

@@ -1,10 +1,9 @@
-"""Collects the public names of a set of programs by running them. Each name is one line, such as `flag millrace-bench sink --runtime`."""
+"""Collects the public names of a set of programs by running them. Each name is one line, such as `flag millrace-bench sink --port`."""
 
 import hashlib
 import json
 import re
 import subprocess
-import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
@@ -156,41 +155,27 @@ def controller_json(cluster: ReleaseCluster) -> Iterator[str]:
 def bench_json(cluster: ReleaseCluster) -> Iterator[str]:
     target = ["--bootstrap", cluster.bootstrap]
     load = [*target, "--partitions", 1, "--connections", 1]
-    victim = subprocess.Popen([sys.executable, "-c", "import signal; signal.pause()"])
-    sink_command = [str(cluster.programs / "millrace-bench"), "sink", "--port", "0", "--mode", "memory"]
-    sink = subprocess.Popen(sink_command, stdout=subprocess.PIPE, text=True)
 
     def run(command: str, *arguments: object) -> list[str]:
         file = cluster.data / f"{command}.json"
         done = cluster.run("bench", command, "--json", file, *arguments)
         if "unrecognized subcommand" in done.stderr:
             return []
-        # These two fail when the broker is slow, and still write every field.
-        assert done.returncode == 0 or (command in ("ramp", "failover") and file.exists()), done
+        # `ramp` fails when the broker is slow, and still writes every field.
+        assert done.returncode == 0 or (command == "ramp" and file.exists()), done
         return [f"json millrace-bench {command} {it}" for it in fields(json.loads(file.read_text()))]
 
-    try:
-        assert sink.stdout
-        sink_port = re.findall(r":(\d+),", sink.stdout.readline())[0]
-        yield from run("produce", *load, "--topic", "bench", "--bytes", "200k")
-        runs = [
-            ("consume", *target, "--topic", "bench"),
-            ("produce", *load, "--topic", "paced", "--records-per-second", 100, "--seconds", 1),
-            ("e2e", *load, "--topic", "e2e", "--records-per-second", 100, "--seconds", 1),
-            ("ramp", *load, "--topic", "ramp", "--from", 100, "--step-seconds", 1, "--p99-ms-max", 0.001),
-            ("offsets", *load, "--groups", 2, "--bytes", "2k"),
-            ("failover", *target, "--pid", victim.pid, "--seconds-steady", 2),
-            ("compare", cluster.bootstrap, cluster.bootstrap, "--rounds", 1, "--", "consume", "--topic", "bench"),
-            ("sink-load", "--port", sink_port, "--bytes", "1m"),
-        ]
-        with ThreadPoolExecutor(3) as pool:
-            for names in pool.map(lambda it: run(*it), runs):
-                # A healthy run has gaps only by chance.
-                yield from (name for name in names if ".gaps[]" not in name)
-    finally:
-        for process in (victim, sink):
-            process.kill()
-            process.wait()
+    yield from run("produce", *load, "--topic", "bench", "--bytes", "200k")
+    runs = [
+        ("consume", *target, "--topic", "bench"),
+        ("produce", *load, "--topic", "paced", "--records-per-second", 100, "--seconds", 1),
+        ("e2e", *load, "--topic", "e2e", "--records-per-second", 100, "--seconds", 1),
+        ("ramp", *load, "--topic", "ramp", "--from", 100, "--step-seconds", 1, "--p99-ms-max", 0.001),
+        ("offsets", *load, "--groups", 2, "--bytes", "2k"),
+    ]
+    with ThreadPoolExecutor(3) as pool:
+        for names in pool.map(lambda it: run(*it), runs):
+            yield from names
 
 
 def limits_json(cluster: ReleaseCluster) -> Iterator[str]:

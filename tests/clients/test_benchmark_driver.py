@@ -15,7 +15,7 @@ sys.path[:0] = [str(ROOT / "bench"), str(ROOT / "tests/conformance"), str(ROOT /
 from driver import baseline, disk, host, ratios, rounds, warm_up, workloads  # noqa: E402
 from driver.__main__ import suite_of  # noqa: E402
 from driver.clients import franz  # noqa: E402
-from driver.suites import table_page  # noqa: E402
+from driver.suites import instructions, table_page  # noqa: E402
 
 # Every flag that a release has accepted, by mode.
 RELEASED_ARGUMENTS = {
@@ -234,3 +234,18 @@ def test_the_page_and_the_chart_can_be_made_from_a_file_without_programs(tmp_pat
     assert not (tmp_path / "table.json").exists()
     done = regenerate("[]")
     assert done.returncode == 2 and "as a table.json" in done.stderr, done.stderr
+
+
+@pytest.mark.parametrize(
+    ("baseline", "measured", "regressed"),
+    [((1000, 0), (1020, 0.01), False), ((1000, 0), (1021, 0), True), ((9, 0), (9, 1), True), ((9, 100), (9, 102), False)],
+)
+def test_only_counts_above_the_threshold_are_a_regression(baseline, measured, regressed):
+    costs = ({"instructions": it[0], "allocations": it[1]} for it in (measured, baseline))
+    assert instructions.compared("metadata", *costs, 2)["regressed"] == regressed
+
+
+@pytest.mark.parametrize("threshold", ["nan", "inf", "-1", ""])
+def test_a_threshold_is_a_finite_percentage(threshold):
+    with pytest.raises(SystemExit):
+        suite_of(["--instructions", f"--threshold={threshold}"])

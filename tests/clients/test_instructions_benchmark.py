@@ -31,12 +31,12 @@ def test_every_shape_succeeds_and_a_rise_fails_the_command(tmp_path):
     macros = [f"#define CALLGRIND_{name}\n" for name in ["TOGGLE_COLLECT", "ZERO_STATS", "DUMP_STATS"]]
     (tmp_path / "valgrind/callgrind.h").write_text("".join(macros))
     environment = {**os.environ, "MILLRACE_BIN": str(programs), "CPATH": str(tmp_path), "PATH": f"{programs}:{os.environ['PATH']}"}
-    arguments = ["--instructions", "--baseline", programs, "--requests", "10", "--port", str(free_port(0, 8)), "--out", tmp_path]
+    arguments = ["--instructions", "--baseline", programs, "--requests", "10", "--port", str(free_port(1, 2)), "--out", tmp_path]
 
     done = subprocess.run([SCRIPTS / "bench", *arguments], env=environment, capture_output=True, text=True, check=False)
 
-    assert "rose by more than 2%: produce-small, " in done.stderr, done.stderr
+    assert "rose by more than 2%" in done.stderr, done.stderr
     assert done.returncode == 1
     shapes = json.loads((tmp_path / "instructions/counts.json").read_text())["shapes"]
-    assert len(shapes) == done.stdout.count("+3.00%  regressed") >= 10
+    assert len(shapes) == done.stdout.count("+3.00% regressed") >= 10
     assert {shape["measured"]["instructions"] for shape in shapes} == {103}

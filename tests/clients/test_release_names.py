@@ -1,6 +1,7 @@
-"""Every subcommand, flag, variable, TOML key, JSON field and metric name that a release had still exists."""
+"""Every subcommand, flag, variable, TOML key, JSON field and metric name that a release had still exists, unless its removal was announced."""
 
 import contextlib
+import re
 
 import pytest
 
@@ -8,6 +9,16 @@ import release_names
 from cluster import SCRIPTS, wait_until
 from release_cluster import RELEASES, ReleaseCluster, current_programs, recorded
 from release_data import meta_leader
+
+# The release notes give the replacement of each.
+REMOVED = re.compile(
+    r"""\w+\ (
+        millrace-bench\ (failover|compare|report|suite|sink-load)
+        | millrace-bench\ sink\ --(runtime|logs|fresh|followers|mode\ (plain|dsync|memory|send))
+        | scripts/bench\ --(limits|sustained-seconds)
+    )(\ |$)""",
+    re.VERBOSE,
+)
 
 
 @pytest.fixture(scope="module")
@@ -37,7 +48,7 @@ def names(tmp_path_factory):
 def test_the_names_of_a_release_still_exist(names, release, kinds):
     promised = recorded(release, *kinds.split())
     assert promised
-    assert sorted(promised - names) == []
+    assert sorted(name for name in promised - names if not REMOVED.match(name)) == []
 
 
 def test_a_short_session_needs_no_other_flag(tmp_path):

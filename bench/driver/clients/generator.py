@@ -25,7 +25,7 @@ def run(bootstrap: str, topic: str, pids: list[int], *arguments: object) -> Run:
     """Returns the report also of a run that ended early; its `error` then says why."""
     with tempfile.NamedTemporaryFile() as file:
         command = [program(), *arguments, "--bootstrap", bootstrap, "--topic", topic, "--json", file.name]
-        command += [] if arguments[0] == "consume" else ["--create=false"]
+        command += [] if arguments[0] in ("consume", "offsets") else ["--create=false"]
         command += ["--pid", ",".join(map(str, pids))] if pids else []
         done = subprocess.run(list(map(str, command)), capture_output=True, text=True, check=False)
         report: Run = json.loads(file.read() or "{}")

@@ -57,6 +57,8 @@ def warm_up_workloads(measured: Sequence[Workload]) -> list[Workload]:
     for workload in measured:
         if workload.kind == "transactions":
             loads.append(workloads.transactions(workload.client, 32))
+        elif workload.kind == "generated":
+            loads.append(replace(workload, arguments=workload.background or workload.arguments, background=""))
         else:
             loads += [workload] if workload.client != "franz-go" or workload.codec != "none" else [small_requests, peak]
     return unique(loads)

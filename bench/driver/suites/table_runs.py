@@ -3,13 +3,15 @@
 import argparse
 import contextlib
 import functools
+import math
 import os
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 from driver import disk, workloads
-from driver.clients import franz, libraries, process, stock, transactional
+from driver.clients import franz, generator, libraries, process, stock, transactional
 from driver.lab import Lab
 from driver.rounds import Run
 from driver.servers import Kafka, Millrace, Server
@@ -31,6 +33,8 @@ PERF_TEST_RECORDS_PER_SECOND = 250_000
 # The tool's own JVM compiles for this many times the duration of a run first.
 PERF_TEST_WARM_UP_RUNS = 4
 BACKLOG_SECONDS_MAX = 120
+# A background load begins this much before the measured one, and ends as much after it.
+MARGIN_SECONDS = 2
 
 
 @contextlib.contextmanager
@@ -51,6 +55,31 @@ def full_journal(server: Server, partitions: int, is_paced: bool) -> Iterator[No
 def journal_state(server: Server) -> Run:
     size, used = server.metrics(*JOURNAL_METRICS)
     return {"journal_size_bytes": size, "journal_used_bytes": used} if size or used else {}
+
+
+def generate(server: Server, arguments: str, seconds: float) -> Run:
+    run = generator.run(server.bootstrap, server.topic_name, [], *arguments.split(), "--seconds", math.ceil(seconds))
+    if run["error"]:
+        raise RuntimeError(run["error"])
+    return run
+
+
+def generated(server: Server, workload: Workload, seconds: float) -> Run:
+    """The rates and latencies are those of the measured load. Its CPU cost is unknown beside a background load."""
+    with ThreadPoolExecutor(1) as pool:
+        background = None
+        if workload.background:
+            background = pool.submit(generate, server, workload.background, seconds + 2 * MARGIN_SECONDS)
+            time.sleep(MARGIN_SECONDS)
+        window = server.window()
+        result = generate(server, workload.arguments, seconds)
+        run = window.close() | {"p50_ms": result["latency_ms"]["p50"], "p99_ms": result["latency_ms"]["p99"]}
+        if background:
+            return run | {"background_per_second": background.result()["records_per_second"]}
+    if workload.arguments.startswith("offsets"):
+        return run | {"per_second": result["records_per_second"], "cpu_micros": 1e6 * run["server_cpu_seconds"] / result["records"]}
+    cost = 1e9 * run["server_cpu_seconds"] / result["bytes"]
+    return run | {"megabytes_per_second": result["megabytes_per_second"], "cpu_seconds_per_gigabyte": cost}
 
 
 class Runner:
@@ -99,6 +128,9 @@ class Runner:
                 run = stock.measure(server, records, functools.partial(self.java.produce, server, records))
                 self.perf_test_seconds += run["seconds"]
                 return run
+            case "generated":
+                generate(server, workload.background or workload.arguments, lead_in_seconds)
+                return generated(server, workload, seconds)
             case "transactions":
                 lead_in_seconds *= transactional.LEAD_IN_SECONDS[workload.client]
                 return transactional.measure(server, workload, seconds, self.lab.scratch, min(lead_in_seconds, 10))

@@ -2,6 +2,7 @@
 //! gone with this process, whatever ends it.
 
 use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,9 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 
 use super::host::file_system;
-use crate::sink::server::prewrite;
+
+/// A prewritten file is a multiple of this.
+pub(crate) const PREWRITE_BYTES: u64 = 2 << 20;
 
 pub(super) struct Scratch {
     directory: PathBuf,
@@ -56,13 +59,13 @@ impl Scratch {
         &self.directory
     }
 
-    /// Good for this process and for those that it starts.
+    /// Valid while this process runs.
     pub(super) fn file(&self) -> &Path {
         &self.path
     }
 }
 
-fn nameless_file(directory: &Path) -> std::io::Result<File> {
+fn nameless_file(directory: &Path) -> io::Result<File> {
     let name = format!("millrace-limits-{}", std::process::id());
     let named = directory.join(name);
     let file = OpenOptions::new()
@@ -71,4 +74,17 @@ fn nameless_file(directory: &Path) -> std::io::Result<File> {
         .open(&named)?;
     fs::remove_file(&named)?;
     Ok(file)
+}
+
+/// Makes the file's blocks written ones, because a write into reserved blocks also changes metadata.
+pub(crate) fn prewrite(path: &Path, bytes: u64) -> io::Result<()> {
+    if fs::metadata(path).is_ok_and(|metadata| metadata.len() == bytes) {
+        return Ok(());
+    }
+    let mut file = File::create(path)?;
+    let zeros = vec![0; PREWRITE_BYTES as usize];
+    for _ in 0..bytes / PREWRITE_BYTES {
+        file.write_all(&zeros)?;
+    }
+    file.sync_all()
 }

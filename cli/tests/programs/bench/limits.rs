@@ -58,11 +58,6 @@ fn every_figure_is_positive_and_nothing_is_left_behind() {
         "sequential read 256 KiB, depth 64, ring",
         "random write 4 KiB, depth 8, glommio",
         "DSYNC write 64 KiB, depth 1, ring, p99",
-        "sink, plain, 200 B",
-        "sink, dsync, 64 KiB",
-        "sink, dsync, one log, 64 KiB",
-        "sink, memory, 1 MiB",
-        "sink, send, 1 MiB",
     ] {
         assert!(names.contains(name), "{name}");
     }
@@ -80,7 +75,8 @@ fn check_names_of_releases(report: &serde_json::Value, figures: &HashSet<&str>) 
     assert!(recorded.contains("limits figure ") && recorded.contains("limits field "));
     for line in recorded.lines() {
         if let Some(name) = line.strip_prefix("limits figure ") {
-            assert!(figures.contains(name), "{line}");
+            // The release notes name the removal of the sink's figures.
+            assert!(figures.contains(name) || name.starts_with("sink"), "{line}");
         } else if let Some(field) = line.strip_prefix("limits field ") {
             let pointer = field.replace("[]", "/0").replace('.', "/");
             assert!(report.pointer(&pointer).is_some(), "{line}");

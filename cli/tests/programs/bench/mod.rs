@@ -6,11 +6,9 @@
 )]
 
 mod commands;
-mod failover_and_compare;
 mod fake_broker;
+mod floor;
 mod limits;
 mod offsets;
 mod open_loop;
-mod sink;
-mod suite;
 mod support;

@@ -1,4 +1,4 @@
-//! Starts callgrind and reads what it wrote: how many instructions a thread ran, and how often it allocated.
+//! Reads what callgrind wrote: how many instructions a thread ran, and how often it allocated.
 //!
 //! ```text
 //! ob=(3) /usr/lib/libc.so.6       the object whose costs follow; the name stands there the first time only
@@ -10,14 +10,6 @@
 //! ```
 
 use std::collections::HashMap;
-use std::ffi::OsString;
-use std::ops::Sub;
-use std::path::Path;
-
-use anyhow::{Context, Result};
-
-use super::children::Program;
-use super::lab::Lab;
 
 /// Whatever takes memory from the system's allocator.
 const ALLOCATING: [&str; 6] = [
@@ -39,48 +31,6 @@ const MEMCMP_INSTRUCTIONS: u64 = 20;
 pub(super) struct Counts {
     pub(super) instructions: u64,
     pub(super) allocations: u64,
-}
-
-impl Sub for Counts {
-    type Output = Counts;
-
-    fn sub(self, other: Counts) -> Counts {
-        Counts {
-            instructions: self.instructions.saturating_sub(other.instructions),
-            allocations: self.allocations.saturating_sub(other.allocations),
-        }
-    }
-}
-
-impl std::iter::Sum for Counts {
-    fn sum<I: Iterator<Item = Counts>>(all: I) -> Counts {
-        all.fold(Counts::default(), |sum, counts| Counts {
-            instructions: sum.instructions + counts.instructions,
-            allocations: sum.allocations + counts.allocations,
-        })
-    }
-}
-
-/// The broker under callgrind, whose output goes to `out.*` in `directory`.
-pub(super) fn broker(lab: &Lab, directory: &Path, options: &str) -> Result<Program> {
-    let mut output = OsString::from("--callgrind-out-file=");
-    output.push(directory.join("out"));
-    Ok(Program::new("valgrind")
-        .args("--tool=callgrind --fair-sched=yes --separate-threads=yes")
-        .args(options)
-        .arg(output)
-        .arg(&lab.broker)
-        .with("LD_PRELOAD", preload(lab)?))
-}
-
-pub(super) fn preload_name(lab: &Lab) -> Result<String> {
-    let name = preload(lab)?.file_name().unwrap_or_default();
-    Ok(name.to_string_lossy().into_owned())
-}
-
-fn preload(lab: &Lab) -> Result<&Path> {
-    let path = lab.preload.as_deref();
-    path.context("valgrind needs a preloaded library; set --preload")
 }
 
 /// What a shard's thread did; `None` for any other thread. Objects whose path ends with `left_out` do not count.

@@ -2,25 +2,21 @@
 //! `bench/valgrind/lockstep.h` is the other end.
 
 use std::fs;
+use std::io::stdin;
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use monoio::io::{AsyncReadRentExt, AsyncWriteRentExt};
-use monoio::net::{TcpListener, TcpStream};
-
-use super::callgrind::{self, Counts, parse_shard};
-use super::children::Program;
-use super::cluster::entries;
-use super::lab::Lab;
 use kafka_client::connection::within;
+use monoio::io::{AsyncReadRentExt, AsyncWriteRentExt};
+use monoio::net::TcpStream;
 
-const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
+use super::callgrind::{Counts, parse_shard};
+
+/// The file name of the library, whose own instructions are not counted.
+const PRELOAD_NAME: &str = "millrace-valgrind.so";
 const COMMAND_TIME_MAX: Duration = Duration::from_secs(60);
-
-/// Callgrind counts `rep movsb` and `rep stosb` once per byte, so copies would hide all other work.
-const VECTOR_COPIES: &str =
-    "glibc.cpu.x86_rep_movsb_threshold=0x40000000:glibc.cpu.x86_rep_stosb_threshold=0x40000000";
 
 #[derive(Clone, Copy)]
 #[repr(u8)]
@@ -36,30 +32,20 @@ enum Command {
 pub(super) struct Lockstep {
     commands: TcpStream,
     directory: PathBuf,
-    preload_name: String,
     dumps: u32,
 }
 
 impl Lockstep {
-    /// The command line of a broker that connects to `listener`.
-    pub(super) fn broker(lab: &Lab, listener: &TcpListener) -> Result<Program> {
-        let port = listener.local_addr()?.port();
-        let program = callgrind::broker(lab, &lab.scratch, "--quiet --collect-atstart=no")?;
-        Ok(program
-            .args("--io uring --memory 2GiB --tail-mib 128")
-            .with("GLIBC_TUNABLES", VECTOR_COPIES)
-            .with("BENCH_LOCKSTEP_PORT", port.to_string()))
-    }
-
-    pub(super) async fn accept(lab: &Lab, listener: &TcpListener) -> Result<Self> {
-        let accepted = within(CONNECT_TIME_MAX, listener.accept()).await;
-        let advice = "the --preload library did not connect; rebuild it from bench/valgrind";
-        let commands = accepted.context(advice)??.0;
-        commands.set_nodelay(true)?;
+    /// Standard input is the connection to the broker's shard. Callgrind writes to `directory`.
+    pub(super) fn from_stdin(directory: &Path) -> Result<Self> {
+        let socket = std::net::TcpStream::from(stdin().as_fd().try_clone_to_owned()?);
+        socket
+            .set_nodelay(true)
+            .context("standard input is not a connection; run `scripts/bench --instructions`")?;
+        socket.set_nonblocking(true)?;
         Ok(Self {
-            commands,
-            directory: lab.scratch.clone(),
-            preload_name: callgrind::preload_name(lab)?,
+            commands: TcpStream::from_std(socket)?,
+            directory: directory.to_owned(),
             dumps: 0,
         })
     }
@@ -86,7 +72,7 @@ impl Lockstep {
         self.call(Command::Zero).await
     }
 
-    /// Also moves callgrind's output to `profile`.
+    /// Also copies callgrind's output to `profile`.
     pub(super) async fn finish_count(&mut self, profile: &Path) -> Result<Counts> {
         self.call(Command::Dump).await?;
         self.dumps += 1;
@@ -96,10 +82,11 @@ impl Lockstep {
             path.extension()
                 .is_some_and(|it| it.to_string_lossy().starts_with(&prefix))
         };
-        let dump = entries(&self.directory)?.into_iter().find(is_dump);
+        let entries = fs::read_dir(&self.directory)?.flatten();
+        let dump = entries.map(|it| it.path()).find(is_dump);
         let dump = dump.context("callgrind wrote no profile")?;
-        fs::rename(dump, profile).with_context(|| format!("cannot write {}", profile.display()))?;
-        parse_shard(&fs::read_to_string(profile)?, &self.preload_name)
+        fs::copy(dump, profile).with_context(|| format!("cannot write {}", profile.display()))?;
+        parse_shard(&fs::read_to_string(profile)?, PRELOAD_NAME)
             .context("callgrind found no function of a shard; the broker must not be stripped")
     }
 

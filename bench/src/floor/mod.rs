@@ -1,4 +1,4 @@
-//! `sink --mode kafka`, the floor: the least work that a durable Kafka produce path must do. It serves stock producers, writes no segments
+//! `sink`, the floor: the least work that a durable Kafka produce path must do. It serves stock producers, writes no segments
 //! and serves no reads, so its CPU time is a lower bound for the broker's. It waits for each write, so its peak rate is not an upper bound.
 //!
 //! One turn of the event loop reads from every ready connection, makes one durable write for all of them, and then sends the responses.
@@ -9,17 +9,17 @@ mod requests;
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::path::Path;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use rustix::buffer::spare_capacity;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::fd::OwnedFd;
 use rustix::io::Errno;
 use wire::{FRAME_LENGTH_BYTES, frame_length};
 
-use super::server::announce;
+use crate::{limits, units};
 use journal::Journal;
 use requests::Handler;
 
@@ -34,8 +34,30 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// The epoll token of the listener. That of a connection is its index.
 const LISTENER: u64 = u64::MAX;
 
-/// Serves until a write fails. `path` is a file of `file_bytes`.
-pub(super) fn run(port: u16, path: &Path, file_bytes: u64) -> Result<()> {
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// Port on 127.0.0.1
+    #[arg(long)]
+    port: u16,
+    /// File to write batches to, as a circular buffer; prewritten unless it already has the right size
+    #[arg(long)]
+    data: PathBuf,
+    /// Size of the data file
+    #[arg(long, default_value = "1g", value_parser = units::bytes)]
+    file_bytes: u64,
+    /// What the server does; there is only one mode
+    #[arg(long, value_parser = ["kafka"])]
+    mode: Option<String>,
+}
+
+/// Serves until a write fails.
+pub fn run(arguments: Arguments) -> Result<()> {
+    let port = arguments.port;
+    let path = &arguments.data;
+    let file_bytes = arguments.file_bytes - arguments.file_bytes % limits::PREWRITE_BYTES;
+    ensure!(file_bytes > 0, "--file-bytes must be at least 2m");
+    limits::prewrite(path, file_bytes)
+        .with_context(|| format!("cannot write {}", path.display()))?;
     let journal = Journal::open(path, file_bytes)
         .with_context(|| format!("cannot open {}", path.display()))?;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
@@ -44,7 +66,8 @@ pub(super) fn run(port: u16, path: &Path, file_bytes: u64) -> Result<()> {
     let poller = epoll::create(CreateFlags::CLOEXEC)?;
     let token = EventData::new_u64(LISTENER);
     epoll::add(&poller, &listener, token, EventFlags::IN)?;
-    announce(address)?;
+    // Whoever started the server learns the port from this line.
+    writeln!(io::stdout(), "listening on {address}, pid {}", std::process::id())?;
 
     let mut handler = Handler::new(address.port(), journal);
     let mut connections: Vec<Option<Connection>> = (0..CONNECTIONS_MAX).map(|_| None).collect();

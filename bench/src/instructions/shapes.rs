@@ -1,4 +1,4 @@
-//! The requests that `suite --instructions` counts, and the checks of their responses.
+//! The requests that `instructions` counts, and the checks of their responses.
 
 use anyhow::{Result, anyhow, ensure};
 use wire::messages::produce::{
