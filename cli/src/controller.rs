@@ -1,11 +1,11 @@
-//! `millrace-controller`: runs a controller, or administers a cluster through its controllers.
+//! `millrace-controller`: runs a controller, or prepares a cluster that has no brokers yet.
 
 mod admin;
 mod args;
 mod bucket_restore;
+pub(crate) mod commands;
 mod credentials;
 mod deletions;
-pub(crate) mod embedded;
 mod mirror;
 mod mirror_check;
 mod mirror_failback;
@@ -52,6 +52,20 @@ pub fn main() -> ExitCode {
         }
     }
     warnings.log();
-    let ended = admin::block_on(command);
+    let ended = on_runtime(run(command));
     ended.unwrap_or_else(|error| Server::Controller.fail(&format!("{error:#}"), log_format))
+}
+
+async fn run(command: Command) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::Serve(args) => serve::run(*args).await?,
+        Command::Dump(args) => {
+            let form = admin::form(args.json);
+            controlplane::operator::dump(&args.path, form, &mut std::io::stdout().lock())?;
+        }
+        Command::Status(ask) => return admin::status(ask, true).await,
+        Command::Configs(args) => return admin::configs(args.command, args.ask).await,
+        Command::User(command) => return admin::user(command).await,
+    }
+    Ok(ExitCode::SUCCESS)
 }

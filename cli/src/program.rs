@@ -1,6 +1,6 @@
 //! `millrace`: parses the command line, runs a subcommand and turns its result into an exit status.
 
-use crate::controller::embedded::{self, Embedded};
+use crate::controller::commands;
 use crate::output::{self, StdoutClosed};
 use crate::target::Sources;
 use crate::{
@@ -53,7 +53,7 @@ enum Command {
     /// Show brokers, shards, topic rates, group lag, moves and clients, live
     Top(top::Arguments),
     #[command(flatten)]
-    Embedded(Box<Embedded>),
+    Controllers(Box<commands::Command>),
     /// Show or change the log levels of running servers
     #[command(alias = "log-levels")]
     LogLevel(log_level::Arguments),
@@ -120,7 +120,7 @@ pub fn main() -> ExitCode {
 
 fn run(cli: Cli, sources: &Sources) -> anyhow::Result<ExitCode> {
     let result = match cli.command {
-        Command::Embedded(command) => return embedded::run(*command, sources),
+        Command::Controllers(command) => return commands::run(*command, sources),
         Command::Partition(arguments) => partition::run(arguments, sources),
         Command::Txn(arguments) => transaction::run(arguments, sources),
         Command::Clients(arguments) => clients::run(arguments, sources),

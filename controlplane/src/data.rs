@@ -53,7 +53,7 @@ impl DataDirectory {
         let lock = lock(path)?;
         if path.join(RESTORING_FILE).exists() {
             bail!(
-                "the restore of data directory {shown} was interrupted: run `millrace-controller restore` again"
+                "the restore of data directory {shown} was interrupted: run `millrace restore` again"
             );
         }
         migration::run(path, Some(id))?;

@@ -3,6 +3,7 @@
 mod answers;
 mod backup;
 mod balancer;
+mod broker_client;
 mod brokers;
 mod clocks;
 mod configs;
@@ -12,7 +13,6 @@ mod disks;
 mod dump;
 mod failures;
 mod features;
-mod groups;
 mod health;
 pub mod mirror;
 mod mirror_status;
@@ -21,7 +21,6 @@ mod partition_health;
 mod polling;
 mod quorum;
 mod recovery;
-mod reset_target;
 mod round_trips;
 mod security;
 mod status;
@@ -38,15 +37,13 @@ mod waiting;
 pub use answers::{Answer, Form};
 pub use backup::{PlannedDeletion, TopicRestoreRequest};
 pub use balancer::{balancer_status, set_balancer_mode, set_maintenance, set_manual_topics};
+pub use broker_client::ask_brokers;
 pub use brokers::{admit_broker, remove_broker};
 pub use configs::{configs, set_configs};
 pub use cordon::set_cordoned;
 pub use dump::dump;
-pub use groups::{Target, ask_brokers, delete_groups, describe_group, lag_of, reset_group};
-pub use kafka_client::groups::assignment;
 pub use moves::{Move, move_replicas};
 pub use quorum::{change_quorum, init_quorum, quorum};
-pub use reset_target::TargetArgs;
 pub use status::ClusterStatus;
 pub use storage_health::losses;
 pub use table::Table;
@@ -63,47 +60,43 @@ use control_api::level::Level;
 use polling::{all_statuses, required_newest};
 use std::collections::BTreeMap;
 
-#[derive(Clone, Copy, Debug)]
-pub enum Question {
-    Status,
-    Brokers,
-    Topics,
-    Groups,
-    /// Which feature level the cluster is at, after it was raised to one, where that is asked for.
-    Features {
-        raise: Option<Level>,
-    },
-}
-
-/// Asks the controllers through a client that knows all of them.
-pub async fn ask(
-    question: Question,
+/// A row for each broker.
+pub async fn list_brokers(
     client: &ControlClient,
     controllers: &[String],
     form: Form,
 ) -> anyhow::Result<Answer> {
-    if matches!(question, Question::Groups) {
-        return Ok(print(&groups::table(client).await?, form));
-    }
-    if let Question::Features { raise: Some(level) } = question {
-        features::raise(client, level).await?;
-    }
-    if matches!(question, Question::Status) {
-        let status = ClusterStatus::read(client, controllers).await?;
-        return Ok(status.answer(form, true));
-    }
     let answers = all_statuses(client, controllers).await;
     let newest = required_newest(&answers)?;
-    Ok(match question {
-        Question::Topics => topics::list(&newest.image, form),
-        Question::Features { .. } => features::describe(&answers, form),
-        Question::Brokers | Question::Groups | Question::Status => {
-            let summary = security::summary(client, &answers, newest).await;
-            let summary = summary.context("cannot fetch the listeners")?;
-            let table = brokers::table(&newest.image, &summary, &last_beats(&answers));
-            print(&table, form)
-        }
-    })
+    let summary = security::summary(client, &answers, newest).await;
+    let summary = summary.context("cannot fetch the listeners")?;
+    let table = brokers::table(&newest.image, &summary, &last_beats(&answers));
+    Ok(print(&table, form))
+}
+
+/// A row for each partition.
+pub async fn list_partitions(
+    client: &ControlClient,
+    controllers: &[String],
+    form: Form,
+) -> anyhow::Result<Answer> {
+    let answers = all_statuses(client, controllers).await;
+    Ok(topics::list(&required_newest(&answers)?.image, form))
+}
+
+/// The feature levels of the cluster and its servers, after raising the cluster's if asked to.
+pub async fn feature_levels(
+    client: &ControlClient,
+    controllers: &[String],
+    raise: Option<Level>,
+    form: Form,
+) -> anyhow::Result<Answer> {
+    if let Some(level) = raise {
+        features::raise(client, level).await?;
+    }
+    let answers = all_statuses(client, controllers).await;
+    required_newest(&answers)?;
+    Ok(features::describe(&answers, form))
 }
 
 /// By broker: how long ago the leader of `meta` heard from it.
@@ -156,8 +149,8 @@ mod tests {
         let longer = sleep(Duration::from_millis(1_500));
         tokio::select! {
             biased;
-            answer = ask(Question::Status, &client, &addresses, Form::Table) => {
-                let error = answer.unwrap_err().to_string();
+            status = ClusterStatus::read(&client, &addresses) => {
+                let error = status.err().unwrap().to_string();
                 assert!(error.contains("no controller responded"), "{error}");
             }
             () = longer => panic!("the answer takes longer than a second"),

@@ -1,4 +1,4 @@
-//! `millrace-controller restore`: installs the brokers' newest metadata as the `meta` state of a stopped controller.
+//! `millrace restore`: installs the brokers' newest metadata as the `meta` state of a stopped controller.
 //!
 //! The result depends on the image files alone, so every controller that is given the same files gets the same state at the same
 //! log position. Backups of several controllers are from different times, and Raft cannot reconcile voters that have forgotten

@@ -101,7 +101,7 @@ async fn replace(
     error!(
         ?position,
         "a broker has metadata that is missing from the Raft log: if the controllers were restored from an older copy, \
-         stop them and run `millrace-controller restore` (docs/operate/recovery.md)"
+         stop them and run `millrace restore` (docs/operate/recovery.md)"
     );
     send_image(node, link, MetadataUpdate::Replacement).await
 }

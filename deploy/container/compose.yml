@@ -80,7 +80,7 @@ services:
   # Forms the cluster only at the first `up`, so that lost volumes do not become a new, empty cluster.
   init:
     <<: *common
-    command: [sh, -ec, "cd /var/lib/millrace-secret; test -e formed || millrace-controller quorum init; touch formed"]
+    command: [sh, -ec, "cd /var/lib/millrace-secret; test -e formed || millrace quorum init; touch formed"]
     volumes: ["secret:/var/lib/millrace-secret"]
     depends_on:
       controller-1: {condition: service_started}

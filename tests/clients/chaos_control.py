@@ -116,8 +116,7 @@ class Controllers:
         """What a command of an operator's printed, and whether it succeeded."""
         known = ",".join(self.address(one) for one in sorted(self.members))
         asked = [*command, "--controllers", known, "--secret-file", self.cluster.data / "secret"]
-        program = self.cluster.binary("millrace-controller")
-        done = subprocess.run(list(map(str, [program, *asked])), capture_output=True, text=True, timeout=4 * seconds, check=False)
+        done = subprocess.run(self.cluster.operator_command(*asked), capture_output=True, text=True, timeout=4 * seconds, check=False)
         return done.returncode == 0, done.stdout or done.stderr
 
     def change(self, *command):
@@ -473,7 +472,7 @@ class Chaos:
 
     def look_at_the_end(self, watch):
         self.until_equal()
-        _, text = self.controllers.ask("topics", "--json")
+        _, text = self.controllers.ask("replicas", "--json")
         topics = {}
         for row in json.loads(text):
             topic = topics.setdefault(row["topic"], {"id": row["id"], "config": row["configs"].get(chaos_load.CONFIG), "partitions": []})

@@ -170,7 +170,7 @@ class Nodes:
 
     def partitions(self):
         """A row for each partition of all topics; nothing while no controller answers."""
-        done, text = self.operate("topics", "--json")
+        done, text = self.operate("replicas", "--json")
         return json.loads(text) if done else []
 
     def unwell(self):

@@ -118,7 +118,7 @@ class Operator(threading.Thread):
         brokers = self.draw.sample([broker[-1] for broker in BROKERS], self.draw.randint(2, len(BROKERS)))
         topic = self.draw.choice(self.topics)
         done, _ = self.nodes.operate(
-            "topics", "reassign", topic, "--brokers", ",".join(brokers), "--replicas", len(brokers), "--wait-seconds", 20
+            "reassign", topic, "--brokers", ",".join(brokers), "--replicas", len(brokers), "--wait-seconds", 20
         )
         self.moves += done
 

@@ -18,6 +18,8 @@ SECONDS_MAX = 60
 # The distance of the first process's port from the cluster's base port, as `millrace dev` assigns it.
 LISTEN_PORT_OFFSETS = {"broker": 0, "controller": 3000}
 METRICS_PORT_OFFSETS = {"broker": 1000, "controller": 2000}
+CONTROLLER_COMMANDS = {"status", "configs", "user", "dump"}
+CONFIRMED_COMMANDS = {"brokers", "reassign", "quorum", "features", "losses", "restore"}
 WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -95,6 +97,12 @@ class Launcher:
         subcommand = ["serve"] if kind == "controller" else []
         return [str(self.binary(f"millrace-{kind}")), *subcommand, *as_flags(self.flags(kind, number) | overrides)]
 
+    def operator_command(self, *arguments: object) -> list[str]:
+        """A command that uses the controllers: one of `millrace-controller`, or else one of `millrace` with its change confirmed."""
+        words = list(map(str, arguments))
+        program = "millrace-controller" if words[0] in CONTROLLER_COMMANDS else "millrace"
+        return [str(self.binary(program)), *words, *(["--yes"] if words[0] in CONFIRMED_COMMANDS else [])]
+
     # --- Processes
 
     def spawn(
@@ -142,9 +150,13 @@ class Launcher:
     def execute(
         self, program: str, *arguments: object, stdin: str = "", seconds: float = SECONDS_MAX, prefix: Iterable[str] = ()
     ) -> subprocess.CompletedProcess[str]:
-        """Runs a command of `millrace-PROGRAM`, or of `millrace` if that is empty, against this cluster. It may fail."""
-        secret = as_flags({"secret_file": self.secret_file}) if program == "controller" else []
-        command = [*prefix, str(self.binary(f"millrace-{program}".rstrip("-"))), *map(str, arguments), *secret]
+        """Runs a command of `millrace-PROGRAM`, or of `millrace` if that is empty, against this cluster. It may fail.
+
+        "controller" stands for any `operator_command`."""
+        if program == "controller":
+            command = [*prefix, *self.operator_command(*arguments), *as_flags({"secret_file": self.secret_file})]
+        else:
+            command = [*prefix, str(self.binary(f"millrace-{program}".rstrip("-"))), *map(str, arguments)]
         environment = os.environ | {"MILLRACE_CONTROLLERS": ",".join(self.controller_addresses())}
         return subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=seconds, env=environment)
 

@@ -20,6 +20,8 @@ PROGRAMS = ["millrace-broker", "millrace-controller", "millrace-bench", "millrac
 # No help text lists these.
 UNLISTED_VARIABLES = ["MILLRACE_LOG", "MILLRACE_TRY_LATER_LEVEL"]
 TOPIC = "names"
+# The `millrace` commands that have the JSON fields of these former ones of `millrace-controller`.
+SUCCESSORS = {"topics": "replicas", "topics describe": "replicas", "topics reassign": "reassign"}
 
 
 def output_of(*command: object) -> str:
@@ -111,13 +113,10 @@ def use(cluster: ReleaseCluster) -> Consumer:
     # The first release has neither replication nor group membership.
     wait(admin.create_topics([NewTopic("replicated", 2, 2)]).values())
     produce(cluster.bootstrap, TOPIC, 2, 5)
-    for group in ["idle", "removed", "live"]:
+    for group in ["idle", "live"]:
         commit(cluster.bootstrap, group, TopicPartition(TOPIC, 0, 1))
     consumer = Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "live"})
-    if "Commands:" in output_of(cluster.programs / "millrace-controller", "groups", "-h"):
-        consumer.subscribe([TOPIC])
-    else:
-        consumer.assign([TopicPartition(TOPIC, 0)])
+    consumer.subscribe([TOPIC])
     assert wait_until(lambda: consumer.poll(1), "a record").error() is None
     return consumer
 
@@ -129,13 +128,9 @@ def controller_json(cluster: ReleaseCluster) -> Iterator[str]:
         ("brokers", []),
         ("topics", []),
         ("configs", []),
-        ("groups", []),
         ("features", []),
         ("quorum status", []),
         ("topics describe", [TOPIC]),
-        ("groups describe", ["live"]),
-        ("groups reset-offsets", ["idle", "--to-earliest"]),
-        ("groups delete", ["removed"]),
         ("configs set", ["num.partitions=2"]),
         ("topics reassign", [TOPIC, "--brokers", "1"]),
         ("brokers drain", [2, "--wait-seconds", 1]),
@@ -147,7 +142,7 @@ def controller_json(cluster: ReleaseCluster) -> Iterator[str]:
     for command, arguments in commands:
         if command == "dump":
             cluster.stop("controller", 3)
-        text = cluster.run("controller", *command.split(), *arguments, "--json").stdout
+        text = cluster.run("controller", *SUCCESSORS.get(command, command).split(), *arguments, "--json").stdout
         for document in text.splitlines() if command == "dump" else filter(None, [text]):
             yield from (f"json millrace-controller {command} {it}" for it in fields(json.loads(document)))
 

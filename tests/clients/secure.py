@@ -204,7 +204,7 @@ class SecureCluster(Launcher):
         self.start("broker", number)
 
     def operate(self, *arguments: object, stdin: str = "") -> str:
-        """The output of a `millrace-controller` command that must succeed."""
+        """The output of an `operator_command` that must succeed."""
         done = self.execute("controller", *arguments, stdin=stdin)
         assert done.returncode == 0, done
         return done.stdout

@@ -24,7 +24,7 @@ def status(cluster):
 
 
 def placement(cluster):
-    return [(it["topic"], it["partition"], it["replicas"], it["leader"]) for it in json.loads(cluster.operate("topics", "--json"))]
+    return [(it["topic"], it["partition"], it["replicas"], it["leader"]) for it in json.loads(cluster.operate("replicas", "--json"))]
 
 
 def wait_until_even(cluster, brokers):

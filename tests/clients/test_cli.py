@@ -208,7 +208,6 @@ def test_every_form_of_a_time_selects_the_same_record(cluster, topic, monkeypatc
     for text, offset in (dict.fromkeys(forms, 1) | {"1h 30m": 2, "1970-01-01": 0}).items():
         reset = ["reset-offsets", topic, "--topic", topic, "--to-time", text]
         assert result("group", *reset)[0]["new"] == offset, text
-        assert json.loads(cluster.execute("controller", "groups", *reset, "--json").stdout)[0]["new"] == offset, text
         assert records(topic, "--start-time", text)[0]["offset"] == offset, text
         assert f"up to {offset} records" in error("topic", "trim", topic, "--before-time", text), text
     assert "is 2024-01-01T00:00:00Z" in error("topic", "trim", topic, "--before-time", "2024-01-01")
@@ -234,7 +233,6 @@ def test_an_implausible_time_or_offset_is_refused_with_its_cause(cluster, topic)
     for cause, texts in causes.items():
         for text in texts:
             assert cause in error("group", "reset-offsets", topic, "--to-time", text), text
-        assert cause in cluster.execute("controller", "groups", "reset-offsets", topic, "--to-time", texts[0]).stderr
         assert cause in error("topic", "trim", topic, "--before-time", texts[0])
         assert (cause in error("topic", "consume", topic, "--start-time", texts[0])) == (cause != "in the future")
     assert "cannot be negative" in error("group", "reset-offsets", topic, "--to-offset=-1")

@@ -26,6 +26,7 @@ group export: billing
 group import: audit {offsets} --execute
 group delete-offsets: audit --topic orders --execute
 clients
+replicas
 brokers list
 brokers cordon: 2
 brokers uncordon: 2

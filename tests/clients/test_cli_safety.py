@@ -105,10 +105,8 @@ def test_a_script_must_confirm_a_short_retention_without_a_unit_and_an_omitted_o
 
 def test_the_controller_program_counts_and_guards_too(cluster, topic):
     fill(topic, 3)
-    output("topic", "consume", topic, "-e", "-g", topic)
     refused = cluster.execute("controller", "configs", "set", "log.retention.ms=168")
     assert refused.returncode == 1 and "write a unit" in refused.stderr and "delete up to" in refused.stderr, refused
-    assert "with 1 offset" in cluster.execute("controller", "groups", "delete", topic).stderr
 
 
 def test_only_committed_records_are_printed_by_default(cluster, topic):

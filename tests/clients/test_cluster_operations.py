@@ -167,7 +167,7 @@ def elect_broker_1(cluster, topic):
 
 def operator_command(cluster, *arguments):
     connect = ["--controllers", f"127.0.0.1:{cluster.port + 3000}", "--secret-file", cluster.data / "secret"]
-    return [cluster.binary("millrace-controller"), *arguments, *connect]
+    return cluster.operator_command(*arguments, *connect)
 
 
 def run_operator(cluster, *arguments):
@@ -176,7 +176,7 @@ def run_operator(cluster, *arguments):
 
 def test_reassign_waits_for_a_replica_that_is_behind_and_names_it(cluster, topic):
     assert create(cluster, topic, [[1, 3]]) == 0
-    command = ["topics", "reassign", topic, "--brokers", "1,3"]
+    command = ["reassign", topic, "--brokers", "1,3"]
     with stopped(cluster, 3):
         assert f"{topic}-0 (broker 3, offline)" in operate(cluster, *command, "--wait-seconds", 1, succeeds=False)
         waiting = subprocess.Popen(operator_command(cluster, *command), stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
@@ -189,13 +189,13 @@ def test_reassign_counts_a_partition_that_is_already_moving_once(cluster, topic)
     assert create(cluster, topic, [[1]]) == 0
     with stopped(cluster, 3):
         assert reassign(cluster, topic, [3]) == 0
-        done = run_operator(cluster, "topics", "reassign", topic, "--brokers", "1")
+        done = run_operator(cluster, "reassign", topic, "--brokers", "1")
     assert done.returncode == 0 and done.stderr.startswith(b"0 of 1 partitions moved"), done
 
 
 def test_reassign_gives_an_added_broker_its_share(cluster, topic):
     assert create(cluster, topic, [[1, 2]] * 6) == 0
-    operate(cluster, "topics", "reassign", topic, "--brokers", "1,2,3")
+    operate(cluster, "reassign", topic, "--brokers", "1,2,3")
 
     def counts():
         placed = [one["replica_nodes"] for one in describe(cluster, topic)["partitions"]]
@@ -208,7 +208,7 @@ def test_reassign_keeps_the_cordon_of_a_broker_that_it_empties(cluster, topic):
     assert create(cluster, topic, [[1, 2, 3]] * 6) == 0
     operate(cluster, "brokers", "cordon", 3)
     try:
-        done = run_operator(cluster, "topics", "reassign", topic, "--brokers", "1,2,3", "--replicas", "2", "--json")
+        done = run_operator(cluster, "reassign", topic, "--brokers", "1,2,3", "--replicas", "2", "--json")
         assert done.returncode == 0 and b"broker 3 is cordoned" in done.stderr, done
         assert create(cluster, f"{topic}-manual", [[3]]) == INVALID_REPLICA_ASSIGNMENT
     finally:
@@ -241,7 +241,7 @@ def test_a_drained_broker_stays_empty_until_it_is_uncordoned(cluster, topic):
     operate(cluster, "brokers", "uncordon", 3)
     assert create(cluster, f"{topic}-all", partitions=1, factor=3) == 0
     operate(cluster, "brokers", "cordon", 3)
-    assert "is cordoned" in operate(cluster, "topics", "reassign", topic, "--brokers", 3, succeeds=False)
+    assert "is cordoned" in operate(cluster, "reassign", topic, "--brokers", 3, succeeds=False)
     operate(cluster, "brokers", "uncordon", 3)
 
 
@@ -332,7 +332,7 @@ def test_lag_counts_neither_deleted_records_nor_negative_offsets(cluster, topic)
         assert produce(cluster, topic, batch([b"value"] * 10), partition=partition) == 0
     commit(cluster, topic, topic, [2, -1])
     assert delete_records(cluster, topic, [7], timeout_ms=10_000) == [(0, 7)]
-    rows = json.loads(operate(cluster, "groups", "describe", topic, "--json"))["partitions"]
+    rows = millrace_command.result("group", "describe", topic, "--bootstrap", cluster.bootstrap)["partitions"]
     assert [(row["committed"], row["lag"]) for row in rows] == [(2, 3), (None, None)]
     line = f'kafka_consumergroup_lag_sum{{consumergroup="{topic}",topic="{topic}"}} 3\n'
     wait_until(lambda: line in cluster.http("controller", 1, "/metrics"), "the lag metric", seconds=20)
@@ -361,8 +361,11 @@ def test_text_from_clients_is_escaped_in_commands_and_logs(cluster, topic):
     commit(cluster, text, topic, [0])
     join = {"member_id": text, "member_epoch": 0, "rebalance_timeout_ms": 60_000, "subscribed_topic_names": [topic], "topic_partitions": []}
     wait_until(lambda: ask_coordinator(cluster, text, "ConsumerGroupHeartbeat", 1, **join)["error_code"] == 0, "the member to join")
-    commands = [["groups"], ["groups", "describe", text], ["groups", "delete", text], ["topics"], ["topics", "describe", topic]]
-    runs = [run_operator(cluster, *command, *form) for command in commands for form in ([], ["--json"])]
+    at = ["--bootstrap", cluster.bootstrap]
+    forms = [[], ["--json"]]
+    commands = [["list"], ["describe", text], ["delete", text]]
+    runs = [millrace_command.run("group", *command, *at, *form) for command in commands for form in forms]
+    runs += [run_operator(cluster, "replicas", *name, *form) for name in ([], [topic]) for form in forms]
     outputs = [done.stdout + done.stderr for done in runs]
     assert all(outputs)
     logs = [path.read_bytes() for path in (cluster.data / "logs").glob("*.log")]

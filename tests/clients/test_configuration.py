@@ -104,7 +104,7 @@ def test_a_cluster_runs_on_settings_in_kafkas_forms(tmp_path):
         wait_ready(*controller, port + 2000)
         wait_ready(*broker, port + 1000)
         assert run([*BROKER, "smoke", "--bootstrap", f"PLAINTEXT://127.0.0.1:{port}"], tmp_path).returncode == 0
-        ask = ["millrace-controller", "brokers", "--secret-file", "~/windows-secret"]
+        ask = ["millrace", "brokers", "--secret-file", "~/windows-secret"]
         listed = run(ask, tmp_path, MILLRACE_CONTROLLERS=f"127.0.0.1:{port + 3001}, 127.0.0.1:{port + 3000}", **tls)
         assert listed.stdout.splitlines()[1].split()[0] == "2", listed
         checked = run([*broker_command, "check"], tmp_path, MILLRACE_ID="2", **tls)
@@ -122,7 +122,7 @@ def test_a_cluster_runs_on_settings_in_kafkas_forms(tmp_path):
     [
         (BROKER, ["--id", "--controllers", "--data"]),
         (CONTROLLER, ["--id", "--listen", "--metrics", "--data", "--peers"]),
-        (["millrace-controller", "topics", "describe", "--controllers", "127.0.0.1:1"], ["<NAME>"]),
+        (["millrace-controller", "user", "delete", "--controllers", "127.0.0.1:1"], ["<NAME>"]),
         ([*BROKER, "smoke"], ["--bootstrap"]),
         ([*BROKER, "--id", "-1"], ["--id", "between 1 and"]),
         ([*BROKER, "--advertize", "a:1"], ["--advertise"]),

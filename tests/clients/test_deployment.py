@@ -90,7 +90,7 @@ class Deployment:
     def in_sync(self, host):
         """The ISR of each partition of the page's topic, once the cluster is healthy."""
         self.follow(HEALTHY, host)
-        described = json.loads(self.shell(host, "millrace-controller topics describe orders --json"))
+        described = json.loads(self.shell(host, "millrace replicas orders --json"))
         return [sorted(partition["in_sync"]) for partition in described["partitions"]]
 
     def records(self, host):

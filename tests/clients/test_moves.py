@@ -29,7 +29,7 @@ def admin(cluster):
 def operate(cluster, *arguments, succeeds=True):
     """What the operator's command prints."""
     connect = ["--controllers", f"127.0.0.1:{cluster.port + 3000}", "--secret-file", cluster.data / "secret"]
-    command = [cluster.binary("millrace-controller"), *arguments, *connect]
+    command = cluster.operator_command(*arguments, *connect)
     done = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=120)
     assert (done.returncode == 0) == succeeds, done
     return done.stdout if succeeds else done.stderr
@@ -171,7 +171,7 @@ def test_a_dead_broker_is_seen_in_the_metrics_and_is_not_elected(cluster, topic)
     wait_until(lambda: metric(cluster, 1, lacking) > 0, "the metrics to say so")
     assert metric(cluster, 1, "kafka_server_replicamanager_isrshrinks_total") > shrinks
     wait_until(lambda: metric(cluster, 1, "millrace_replica_lag_seconds") > 1, "the dead broker to be behind")
-    assert operate(cluster, "topics", "describe", topic, succeeds=False) == ""
+    assert operate(cluster, "replicas", topic, succeeds=False) == ""
     cluster.start("broker", 2)
     wait_until(lambda: metric(cluster, 1, lacking) == 0, "all replicas to be in sync")
     assert metric(cluster, 1, "kafka_server_replicamanager_isrexpands_total") > 0
@@ -204,7 +204,7 @@ def test_a_broker_is_emptied_and_its_disk_too(cluster, topic, admin):
         assert sorted(partition.replicas) == sorted(partition.isrs) == [2, 3]
     files = cluster.data / "broker-1" / "topics"
     wait_until(lambda: not list(files.glob(f"{topic}-*/*/*.log")), "the files to be deleted")
-    moved = json.loads(operate(cluster, "topics", "reassign", topic, "--brokers", "1", "--replicas", 1, "--json"))
+    moved = json.loads(operate(cluster, "reassign", topic, "--brokers", "1", "--replicas", 1, "--json"))
     assert [partition["replicas"] for partition in moved["partitions"]] == [[1]] * PARTITIONS
     found = read_all(cluster, topic)
     assert sorted(sum(found.values(), [])) == list(range(400))

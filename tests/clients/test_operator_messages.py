@@ -20,9 +20,9 @@ def test_an_empty_group_of_the_consumer_protocol_is_described(cluster, topic):
     millrace_command.output("topic", "create", topic, *at)
     millrace_command.output("topic", "produce", topic, *at, stdin=b"a\nb\n")
     millrace_command.output("topic", "consume", topic, "--group", topic, "--count", 1, *at)
-    described = json.loads(operate(cluster, "groups", "describe", topic, "--json"))
+    described = millrace_command.result("group", "describe", topic, *at)
     assert (described["state"], [(row["topic"], row["lag"]) for row in described["partitions"]]) == ("Empty", [(topic, 1)])
-    assert "does not exist" in operate(cluster, "groups", "describe", "no-such-group", succeeds=False)
+    assert "does not exist" in millrace_command.error("group", "describe", "no-such-group", *at)
 
 
 @pytest.mark.parametrize(

@@ -37,9 +37,7 @@ def controller_address(cluster, number):
 
 def quorum(cluster, *command):
     secret = ["--secret-file", cluster.data / "secret", "--controllers", controller_address(cluster, 2)]
-    done = subprocess.run(
-        [cluster.binary("millrace-controller"), "quorum", *command, *secret], capture_output=True, text=True, timeout=60
-    )
+    done = subprocess.run(cluster.operator_command("quorum", *command, *secret), capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, done.stderr
     return done.stdout
 

@@ -12,10 +12,14 @@ from release_data import meta_leader
 
 # The release notes give the replacement of each.
 REMOVED = re.compile(
-    r"""\w+\ (
-        millrace-bench\ (failover|compare|report|suite|sink-load)
-        | millrace-bench\ sink\ --(runtime|logs|fresh|followers|mode\ (plain|dsync|memory|send))
-        | scripts/bench\ --(limits|sustained-seconds)
+    r"""(
+        \w+\ millrace-bench\ (failover|compare|report|suite|sink-load)
+        | \w+\ millrace-bench\ sink\ --(runtime|logs|fresh|followers|mode\ (plain|dsync|memory|send))
+        | flag\ scripts/bench\ --(limits|sustained-seconds)
+        | \w+\ millrace-controller\ groups
+        # Their successors keep the JSON fields.
+        | (command|flag|value|variable)\ millrace-controller
+            \ (backup|balancer|brokers|features|losses|quorum|restore|restore-topic|topics)
     )(\ |$)""",
     re.VERBOSE,
 )

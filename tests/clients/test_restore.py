@@ -151,7 +151,7 @@ def test_brokers_halt_until_the_controllers_are_restored(tmp_path, voters, broke
         commit(cluster, "moved", 1)
         back_up(cluster, tmp_path)
 
-        operate(cluster, "topics", "reassign", "moved", "--brokers", "2")
+        operate(cluster, "reassign", "moved", "--brokers", "2")
         create(cluster, "newer", [[3]])
         cluster.restart("broker", 1)
         (used_id,) = on_some_broker(cluster, init_producer, "a producer id")
@@ -173,7 +173,7 @@ def test_brokers_halt_until_the_controllers_are_restored(tmp_path, voters, broke
                 assert init_producer(connection)[0] != NONE
                 assert connection.produce("moved", batch([b"refused"]))[0] != NONE
                 connection.exchange(delete_records_request("moved", 1))
-            assert "millrace-controller restore" in (cluster.data / "logs" / f"broker-{broker}.log").read_text()
+            assert "millrace restore" in (cluster.data / "logs" / f"broker-{broker}.log").read_text()
         assert not list(cluster.data.glob("broker-[23]/stray"))
 
         if brokers_keep_running:

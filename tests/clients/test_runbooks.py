@@ -171,14 +171,7 @@ def test_acls(book):
 
 def test_groups(book):
     book.output("topic", "consume", "orders", "--group", "workers", "--partition", "0,1", "--until-end")
-    described = book.cluster.execute("controller", "groups", "describe", "workers", "--json", "--command-config", book.properties)
-    assert [it["committed"] for it in json.loads(described.stdout)["partitions"]] == [2000, 2000], described
-
-    with SecureCluster({"CLIENT": "PLAINTEXT"}, brokers=1, controllers=1) as other:
-        (other.data / "other.properties").write_text(f"bootstrap.servers={other.bootstrap}\n")
-        other.admin(1).close()
-        refused = book.cluster.execute("controller", "groups", "delete", "workers", "--command-config", other.data / "other.properties")
-        assert "another cluster" in refused.stderr
+    assert [it["committed"] for it in book.result("group", "describe", "workers")["partitions"]] == [2000, 2000]
 
     def check_offsets():
         assert [it["committed"] for it in book.result("group", "describe", "workers")["partitions"]] == [0, 42]

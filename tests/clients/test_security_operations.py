@@ -53,10 +53,10 @@ def test_a_principal_is_not_taken_for_a_user_name(secured):
         ("SSL", "if the listener uses TLS, set security.protocol in --command-config"),
     ],
 )
-def test_the_controller_s_group_commands_say_why_they_are_refused_without_a_login(protocol, reason):
+def test_group_commands_say_why_they_are_refused_without_a_login(protocol, reason):
     with SecureCluster({"ONLY": protocol}, authorizer=True) as cluster:
         for command in ("describe", "delete"):
-            assert reason in refusal(cluster, "groups", command, "workers")
+            assert reason in error("group", command, "workers", "-b", cluster.bootstrap)
 
 
 def test_a_broker_whose_listeners_need_a_higher_level_stays_fenced_until_it_is_raised(tmp_path, monkeypatch):

@@ -21,7 +21,7 @@ def secured():
 
 
 def run(cluster, *arguments, stdin=""):
-    command = [cluster.binary("millrace-controller"), *arguments]
+    command = cluster.operator_command(*arguments)
     return subprocess.run(list(map(str, command)), input=stdin, capture_output=True, text=True, timeout=60)
 
 

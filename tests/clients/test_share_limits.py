@@ -101,8 +101,6 @@ def test_a_dead_letter_without_a_key_waits_while_its_topic_is_compacted(cluster,
     group.broker.do("IncrementalAlterConfigs", resources=config_change(TOPIC, topic, {"cleanup.policy": "delete"}))
     group.await_no_lag()
     assert len(read(group, 0)) == 3
-    refused = cluster.execute("controller", "groups", "reset-offsets", "workers", "--to-earliest")
-    assert "workers is a share group" in refused.stderr
 
 
 def test_a_partition_that_is_acknowledged_twice_in_one_request_is_refused(group):

@@ -56,7 +56,7 @@ def controllers(cluster):
 
 def operate(cluster, *command, environment=None):
     secret = ["--secret-file", cluster.data / "secret", "--controllers", controllers(cluster)]
-    command = [cluster.binary("millrace-controller"), *command, *secret]
+    command = cluster.operator_command(*command, *secret)
     return subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=60, env=environment)
 
 
@@ -75,7 +75,7 @@ def test_a_cluster_serves_over_tls_and_survives_its_leader(secured, topic):
     assert [record.value for record in library.fetch(secured.bootstrap, topic, 1)] == [b"v"]
     done = wait_until(lambda: (asked := operate(secured, "status")).returncode == 0 and asked, "the cluster to be well")
     assert "verdict: well" in done.stdout
-    assert f"{topic}-after" in operate(secured, "topics").stdout
+    assert f"{topic}-after" in operate(secured, "replicas").stdout
 
 
 def test_the_audit_log_names_an_operators_certificate(secured):

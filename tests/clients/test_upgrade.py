@@ -82,10 +82,7 @@ class Metadata:
 def features(cluster, *arguments):
     """What the operator's command says, and its status."""
     controllers = ",".join(f"127.0.0.1:{cluster.port + 3000 + i}" for i in range(cluster.controllers))
-    command = [
-        cluster.binary("millrace-controller"), "features", "--controllers", controllers,
-        "--secret-file", cluster.data / "secret", "--json", *arguments,
-    ]
+    command = cluster.operator_command("features", "--controllers", controllers, "--secret-file", cluster.secret_file, "--json", *arguments)
     environment = {**os.environ, LATER: "1"}
     return subprocess.run(command, capture_output=True, text=True, timeout=60, env=environment)
 

@@ -1,12 +1,11 @@
-//! Runs a subcommand of `millrace-controller` and prints its result.
+//! Runs the commands that use the controllers, and prints their results.
 
 use super::args::{
-    AskArgs, BalancerArgs, BalancerCommand, BrokersArgs, BrokersCommand, Command, ConfigsArgs,
-    ConfigsCommand, DeleteBackupArgs, GroupsArgs, GroupsCommand, LossesArgs, MoveArgs,
-    QuorumCommand, ReassignArgs, RestoreArgs, RestoreTopicArgs, TopicNames, TopicsArgs,
-    TopicsCommand, UserCommand,
+    AskArgs, BackupArgs, BalancerArgs, BalancerCommand, BrokersArgs, BrokersCommand,
+    ConfigsCommand, DeleteBackupArgs, FeaturesArgs, LossesArgs, MoveArgs, QuorumCommand,
+    ReassignArgs, ReplicasArgs, RestoreArgs, RestoreTopicArgs, TopicNames, UserCommand,
 };
-use super::{bucket_restore, deletions, serve};
+use super::deletions;
 use crate::output::{self, StdoutClosed};
 use crate::password;
 use crate::target::{self, Access, Identity, Sources};
@@ -19,19 +18,14 @@ use control_api::level::Level;
 use control_api::message::QuorumChange;
 use control_api::security::scram::ScramMechanism;
 use controlplane::operator::{
-    self, Answer, Form, Move, PlannedDeletion, Question, TopicRestoreRequest,
+    self, Answer, Form, Move, PlannedDeletion, TopicRestoreRequest,
 };
-use kafka_client::settings::Settings;
 use process_support::parse::Addresses;
 use process_support::printable::printable_lines;
 use rustix::fs::Mode;
 use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::Duration;
-
-pub(super) fn block_on(command: Command) -> anyhow::Result<ExitCode> {
-    on_runtime(run(command))
-}
 
 pub(crate) fn on_runtime<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     // The Raft log and the snapshots hold SCRAM keys.
@@ -44,79 +38,80 @@ pub(crate) fn on_runtime<T>(work: impl Future<Output = anyhow::Result<T>>) -> an
         .block_on(work)
 }
 
-async fn run(command: Command) -> anyhow::Result<ExitCode> {
-    let (question, args) = match command {
-        Command::Serve(args) => return serve::run(*args).await.map(|()| ExitCode::SUCCESS),
-        Command::Dump(args) => {
-            let form = form(args.json);
-            operator::dump(&args.path, form, &mut std::io::stdout().lock())?;
-            return Ok(ExitCode::SUCCESS);
+pub(super) async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
+    let done = controlplane::backup::backup(&args.data, &args.to).await?;
+    let object = json!({ "to": args.to.to_string_lossy(), "report": done });
+    Ok(report(args.json, &done, &object))
+}
+
+pub(super) async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
+    let offsets_from = args.offsets_from.as_deref();
+    let done = controlplane::restore::restore(&args.data, &args.metadata, offsets_from).await?;
+    let object = json!({ "data": args.data.to_string_lossy(), "report": done });
+    Ok(report(args.json, &done, &object))
+}
+
+pub(super) async fn losses(args: LossesArgs) -> anyhow::Result<ExitCode> {
+    let form = form(args.ask.json);
+    let client = client(args.ask)?;
+    let answer = operator::losses(&client, args.topic.as_deref(), args.acknowledge, form).await?;
+    Ok(show(answer))
+}
+
+pub(super) async fn features(args: FeaturesArgs) -> anyhow::Result<ExitCode> {
+    let controllers = Addresses::concat(&args.ask.controllers);
+    let form = form(args.ask.json);
+    let raise = args.raise.map(Level);
+    let answer = operator::feature_levels(&client(args.ask)?, &controllers, raise, form).await?;
+    Ok(show(answer))
+}
+
+pub(super) async fn replicas(args: ReplicasArgs) -> anyhow::Result<ExitCode> {
+    let controllers = Addresses::concat(&args.ask.controllers);
+    let form = form(args.ask.json);
+    let client = client(args.ask)?;
+    Ok(show(match args.topic {
+        Some(topic) => operator::describe_topic(&client, &topic, form).await?,
+        None => operator::list_partitions(&client, &controllers, form).await?,
+    }))
+}
+
+pub(super) async fn brokers(args: BrokersArgs) -> anyhow::Result<ExitCode> {
+    match args.command.unwrap_or(BrokersCommand::List(args.ask)) {
+        BrokersCommand::List(ask) => {
+            let controllers = Addresses::concat(&ask.controllers);
+            let form = form(ask.json);
+            let answer = operator::list_brokers(&client(ask)?, &controllers, form).await?;
+            Ok(show(answer))
         }
-        Command::Backup(args) => {
-            let done = controlplane::backup::backup(&args.data, &args.to).await?;
-            let object = json!({ "to": args.to.to_string_lossy(), "report": done });
-            return Ok(report(args.json, &done, &object));
-        }
-        Command::Balancer(args) => return balancer(args).await,
-        Command::Reassign(args) => return reassign(args).await,
-        Command::RestoreTopic(args) => return restore_topic(args).await,
-        Command::Restore(args) if args.bucket.from_bucket => {
-            return bucket_restore::run(&args, None).await.map(show);
-        }
-        Command::Restore(RestoreArgs {
-            data,
-            metadata,
-            offsets_from,
-            json,
-            ..
-        }) => {
-            let done =
-                controlplane::restore::restore(&data, &metadata, offsets_from.as_deref()).await?;
-            let object = json!({ "data": data.to_string_lossy(), "report": done });
-            return Ok(report(json, &done, &object));
-        }
-        Command::Status(args) => (Question::Status, args),
-        Command::Losses(LossesArgs {
-            topic,
-            acknowledge,
-            ask,
-        }) => {
-            let (form, client) = (form(ask.json), client(ask)?);
-            return operator::losses(&client, topic.as_deref(), acknowledge, form)
-                .await
-                .map(show);
-        }
-        Command::Brokers(BrokersArgs { command, ask }) => match command {
-            None => (Question::Brokers, ask),
-            Some(BrokersCommand::List(ask)) => (Question::Brokers, ask),
-            Some(BrokersCommand::Remove { id, ask }) => {
+            BrokersCommand::Remove { id, ask } => {
                 let json = ask.json;
                 let done = operator::remove_broker(&client(ask)?, BrokerId(id)).await?;
                 let object = json!({ "broker": id, "removed": true, "report": done.trim_end() });
-                return Ok(report(json, done.trim_end(), &object));
+                Ok(report(json, done.trim_end(), &object))
             }
-            Some(BrokersCommand::Admit { id, ask }) => {
+            BrokersCommand::Admit { id, ask } => {
                 let json = ask.json;
                 operator::admit_broker(&client(ask)?, BrokerId(id)).await?;
                 let object = json!({ "broker": id, "admitted": true });
-                return Ok(report(json, &format!("broker {id} may join"), &object));
+                Ok(report(json, &format!("broker {id} may join"), &object))
             }
-            Some(BrokersCommand::Cordon { id, ask }) => return cordon(id, true, ask).await,
-            Some(BrokersCommand::Uncordon { id, ask }) => return cordon(id, false, ask).await,
-            Some(BrokersCommand::Maintenance { id, off, ask }) => {
+            BrokersCommand::Cordon { id, ask } => cordon(id, true, ask).await,
+            BrokersCommand::Uncordon { id, ask } => cordon(id, false, ask).await,
+            BrokersCommand::Maintenance { id, off, ask } => {
                 let json = ask.json;
                 operator::set_maintenance(&client(ask)?, BrokerId(id), !off).await?;
                 let text = format!(
                     "broker {id} is {} maintenance",
                     if off { "out of" } else { "in" }
                 );
-                return Ok(report(
+                Ok(report(
                     json,
                     &text,
                     &json!({ "broker": id, "maintenance": !off }),
-                ));
+                ))
             }
-            Some(BrokersCommand::Drain { id, wait, ask }) => {
+            BrokersCommand::Drain { id, wait, ask } => {
                 let wanted = Move::Drain(BrokerId(id));
                 let json = ask.json;
                 let moved = move_replicas(&client(ask)?, &wanted, &wait).await?;
@@ -126,37 +121,9 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
                         println!("broker {id} has no replicas left; {moved} partitions were moved")
                     }
                 }
-                return Ok(ExitCode::SUCCESS);
+                Ok(ExitCode::SUCCESS)
             }
-        },
-        Command::Topics(TopicsArgs { command, ask }) => match command {
-            None => (Question::Topics, ask),
-            Some(command) => return topics(command).await,
-        },
-        Command::Configs(ConfigsArgs { command, ask }) => return configs(command, ask).await,
-        Command::Groups(GroupsArgs {
-            command,
-            command_config,
-            ask,
-        }) => match command {
-            None => (Question::Groups, ask),
-            Some(command) => {
-                Settings::install(command_config.as_deref(), "millrace-controller")?;
-                return groups(command).await;
-            }
-        },
-        Command::User(command) => return user(command).await,
-        Command::Quorum(command) => return quorum(command).await,
-        Command::Features(args) => {
-            let raise = args.raise.map(Level);
-            (Question::Features { raise }, args.ask)
-        }
-    };
-    let (controllers, form) = (Addresses::concat(&args.controllers), form(args.json));
-    let client = client(args)?;
-    Ok(show(
-        operator::ask(question, &client, &controllers, form).await?,
-    ))
+    }
 }
 
 pub(super) async fn status(args: AskArgs, shows_raft: bool) -> anyhow::Result<ExitCode> {
@@ -166,7 +133,7 @@ pub(super) async fn status(args: AskArgs, shows_raft: bool) -> anyhow::Result<Ex
     Ok(show(status.answer(form, shows_raft)))
 }
 
-async fn restore_topic(args: RestoreTopicArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn restore_topic(args: RestoreTopicArgs) -> anyhow::Result<ExitCode> {
     let request = TopicRestoreRequest {
         name: &args.name,
         new_name: args.new_name.as_ref().unwrap_or(&args.name),
@@ -239,18 +206,7 @@ async fn cordon(id: i32, cordoned: bool, ask: AskArgs) -> anyhow::Result<ExitCod
     ))
 }
 
-async fn topics(command: TopicsCommand) -> anyhow::Result<ExitCode> {
-    let (name, ask) = match command {
-        TopicsCommand::Describe { name, ask } => (name, ask),
-        TopicsCommand::Reassign(args) => return reassign(args).await,
-    };
-    let form = form(ask.json);
-    Ok(show(
-        operator::describe_topic(&client(ask)?, &name, form).await?,
-    ))
-}
-
-async fn reassign(args: ReassignArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn reassign(args: ReassignArgs) -> anyhow::Result<ExitCode> {
     let wanted = Move::Topic {
         name: args.name.clone(),
         brokers: args.brokers.into_iter().map(BrokerId).collect(),
@@ -262,7 +218,7 @@ async fn reassign(args: ReassignArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn balancer(args: BalancerArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn balancer(args: BalancerArgs) -> anyhow::Result<ExitCode> {
     match args.command.unwrap_or(BalancerCommand::Status(args.ask)) {
         BalancerCommand::Status(ask) => {
             let form = form(ask.json);
@@ -302,39 +258,7 @@ async fn move_replicas(
     operator::move_replicas(client, wanted, time, |text| eprintln!("{text}")).await
 }
 
-async fn groups(command: GroupsCommand) -> anyhow::Result<ExitCode> {
-    let answer = match command {
-        GroupsCommand::Describe { name, ask } => {
-            let form = form(ask.json);
-            operator::describe_group(&client(ask)?, &name, form).await?
-        }
-        GroupsCommand::ResetOffsets {
-            name,
-            topics,
-            target,
-            execute,
-            ask,
-        } => {
-            let (target, form) = (target.target(), form(ask.json));
-            let client = client(ask)?;
-            operator::reset_group(&client, &name, &topics, target, execute, form).await?
-        }
-        GroupsCommand::Delete {
-            names,
-            ask,
-            confirmation,
-        } => {
-            let json = ask.json;
-            let client = client(ask)?;
-            deletions::confirm_groups(&client, &names, confirmation).await?;
-            operator::delete_groups(&client, &names).await?;
-            return Ok(report_json(json, &json!({ "deleted": names })));
-        }
-    };
-    Ok(show(answer))
-}
-
-async fn configs(command: Option<ConfigsCommand>, ask: AskArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn configs(command: Option<ConfigsCommand>, ask: AskArgs) -> anyhow::Result<ExitCode> {
     match command {
         None => {
             let form = form(ask.json);
@@ -359,7 +283,7 @@ async fn configs(command: Option<ConfigsCommand>, ask: AskArgs) -> anyhow::Resul
     }
 }
 
-async fn user(command: UserCommand) -> anyhow::Result<ExitCode> {
+pub(super) async fn user(command: UserCommand) -> anyhow::Result<ExitCode> {
     match command {
         UserCommand::Create {
             name,
@@ -395,7 +319,7 @@ async fn user(command: UserCommand) -> anyhow::Result<ExitCode> {
     }
 }
 
-async fn quorum(command: QuorumCommand) -> anyhow::Result<ExitCode> {
+pub(super) async fn quorum(command: QuorumCommand) -> anyhow::Result<ExitCode> {
     let (change, wait, args) = match command {
         QuorumCommand::Status(args) => {
             let form = form(args.json);

@@ -1,4 +1,5 @@
-//! The subcommands and flags of `millrace-controller`. The doc comments are its help text.
+//! The arguments of `millrace-controller`, and of the `millrace` commands that use the controllers.
+//! The doc comments are its help text.
 
 use super::credentials::CredentialArgs;
 use super::serve::ServeArgs;
@@ -9,7 +10,6 @@ use config_tables::balancer::Mode;
 use control_api::handshake::Party;
 use control_api::security::scram::{ITERATIONS_MAX, ITERATIONS_MIN, ScramMechanism};
 use controlplane::config::parse_node;
-use controlplane::operator::TargetArgs;
 use dataplane::broker::object_store::StoreSettings;
 use process_support::parse::{self, Addresses, SECONDS};
 use std::path::PathBuf;
@@ -18,7 +18,7 @@ use std::path::PathBuf;
 #[command(
     name = "millrace-controller",
     version = process_support::process::BUILD,
-    about = "Run a Millrace controller, or administer a cluster through its controllers"
+    about = "Run a Millrace controller, or prepare a cluster that has no brokers yet"
 )]
 pub(super) struct CommandLine {
     #[command(subcommand)]
@@ -31,42 +31,14 @@ pub(super) enum Command {
     Serve(Box<ServeArgs>),
     /// Show the health of each controller and its Raft groups. Exits with 0 only if all are healthy
     Status(AskArgs),
-    /// List the partitions that may have lost acknowledged records. `status` fails until they are acknowledged
-    Losses(LossesArgs),
-    /// List the registered brokers, or cordon, drain, remove or maintain one
-    #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-    Brokers(BrokersArgs),
-    /// Show what the balancer moves and why, or change its mode
-    #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-    Balancer(BalancerArgs),
-    /// List the topics, describe one, or reassign its replicas
-    #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-    Topics(TopicsArgs),
-    /// `topics reassign`, as `millrace` has it.
-    #[command(skip)]
-    Reassign(ReassignArgs),
     /// Show or change the cluster-wide broker configs
     #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
     Configs(ConfigsArgs),
-    /// List the consumer groups, describe or delete one, or reset its offsets
-    #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
-    Groups(GroupsArgs),
     /// List, create or delete SCRAM users without a Kafka login, such as the first administrator
     #[command(subcommand)]
     User(UserCommand),
-    /// Show or change the voters and the leader of the controller quorum
-    #[command(subcommand)]
-    Quorum(QuorumCommand),
-    /// Show the cluster's feature level and the levels that each server supports, or raise the level
-    Features(FeaturesArgs),
     /// Print the snapshots and Raft logs of a stopped controller, one line for each entry
     Dump(DumpArgs),
-    /// Copy and verify the data directory of a stopped controller
-    Backup(BackupArgs),
-    /// Update a stopped controller with the brokers' newer metadata, or restore it from the object store
-    Restore(RestoreArgs),
-    /// Bring back a deleted tiered topic, or load the records that a topic has lost from the backup
-    RestoreTopic(RestoreTopicArgs),
 }
 
 #[derive(Args)]
@@ -285,71 +257,11 @@ pub(crate) struct BackupArgs {
 }
 
 #[derive(Args)]
-pub(super) struct TopicsArgs {
-    #[command(subcommand)]
-    pub(super) command: Option<TopicsCommand>,
+pub(crate) struct ReplicasArgs {
+    /// Show only this topic, with its configs and moves. Exits with 0 only if all its replicas are in sync
+    pub(super) topic: Option<String>,
     #[command(flatten)]
     pub(super) ask: AskArgs,
-}
-
-#[derive(Subcommand)]
-pub(super) enum TopicsCommand {
-    /// Show a topic's configs and partitions. Exits with 0 only if every replica is in sync
-    Describe {
-        /// Name of the topic
-        name: String,
-        #[command(flatten)]
-        ask: AskArgs,
-    },
-    /// Reassign a topic to the given brokers, evening out its replicas and preferred leaders, and wait until all are in sync
-    Reassign(ReassignArgs),
-}
-
-#[derive(Args)]
-pub(super) struct GroupsArgs {
-    #[command(subcommand)]
-    pub(super) command: Option<GroupsCommand>,
-    /// A properties file with the TLS and SASL settings for the brokers, and optionally their `bootstrap.servers`
-    #[arg(long, global = true, value_name = "FILE", value_parser = parse::path())]
-    pub(super) command_config: Option<PathBuf>,
-    #[command(flatten)]
-    pub(super) ask: AskArgs,
-}
-
-#[derive(Subcommand)]
-pub(super) enum GroupsCommand {
-    /// Show a group's members, and its committed offset and lag for each partition
-    Describe {
-        /// Name of the group
-        name: String,
-        #[command(flatten)]
-        ask: AskArgs,
-    },
-    /// Reset the committed offsets of an empty group. Without --execute, only show the new offsets
-    ResetOffsets {
-        /// Name of the group
-        name: String,
-        /// Reset all partitions of this topic. May be repeated [default: every partition with a committed offset]
-        #[arg(long = "topic", value_name = "TOPIC")]
-        topics: Vec<String>,
-        #[command(flatten)]
-        target: TargetArgs,
-        /// Commit the new offsets
-        #[arg(long)]
-        execute: bool,
-        #[command(flatten)]
-        ask: AskArgs,
-    },
-    /// Delete empty groups and their committed offsets
-    Delete {
-        /// Names of the groups
-        #[arg(required = true)]
-        names: Vec<String>,
-        #[command(flatten)]
-        ask: AskArgs,
-        #[command(flatten)]
-        confirmation: Confirmation,
-    },
 }
 
 #[derive(Args)]

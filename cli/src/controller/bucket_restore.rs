@@ -21,7 +21,7 @@ const VERIFIED_BYTES_MAX: u64 = 1 << 30;
 
 pub(super) async fn run(
     restore: &RestoreArgs,
-    confirmation: Option<Confirmation>,
+    confirmation: Confirmation,
 ) -> anyhow::Result<Answer> {
     let data = &restore.data;
     let args = &restore.bucket;
@@ -45,8 +45,7 @@ pub(super) async fn run(
     let reading = Snapshot::read_verified(&store, secret.as_ref(), bytes_max);
     let mut snapshot = reading.await.with_context(failed)?;
     let incomplete = snapshot.incomplete_partitions();
-    if let Some(confirmation) = confirmation
-        && !args.dry_run
+    if !args.dry_run
     {
         let mut effect = format!(
             "takes {config} from the old brokers, and replaces the metadata in {}",

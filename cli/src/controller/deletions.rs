@@ -1,8 +1,7 @@
-//! Counts what `millrace-controller configs set` and `groups delete` would delete, and asks.
+//! Counts what `millrace-controller configs set` would delete, and asks.
 
 use crate::configs::{self, Consent, Doubts, Setting, decides_retention};
 use crate::confirm::Confirmation;
-use crate::group::describe_deletion;
 use anyhow::{Result, anyhow};
 use config_tables::topic_config::broker_key;
 use control_api::client::ControlClient;
@@ -36,16 +35,4 @@ pub(super) async fn confirm_configs(
         consent.ask_about(Doubts::of(&settings), counting.await)?;
     }
     Ok(settings.into_iter().map(|it| (it.key, it.value)).collect())
-}
-
-pub(super) async fn confirm_groups(
-    client: &ControlClient,
-    groups: &[String],
-    confirmation: Confirmation,
-) -> Result<()> {
-    let groups = groups.to_vec();
-    let effect = ask_brokers(client, async move |it| {
-        Ok(describe_deletion(it, &groups).await)
-    });
-    confirmation.ask_on_terminal(&TARGET, &effect.await?)
 }

@@ -8,7 +8,8 @@ use crate::output::{self, Format, counted};
 use crate::target::Identity;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, value_parser};
-use controlplane::operator::{Table, Target, TargetArgs, format_time};
+use super::reset_target::{Target, TargetArgs};
+use controlplane::operator::{Table, format_time};
 use kafka_client::Client;
 use kafka_client::offsets::Offsets;
 use serde_json::json;
@@ -63,7 +64,7 @@ pub(super) async fn delete(
 }
 
 /// Completes the sentence "This ...".
-pub(crate) async fn describe_deletion(client: &mut Client, groups: &[String]) -> String {
+async fn describe_deletion(client: &mut Client, groups: &[String]) -> String {
     let offsets = match count_offsets(client, groups).await {
         Ok(count) => counted(count, "offset"),
         Err(error) => format!("an unknown number of offsets ({error:#})"),

@@ -3,9 +3,9 @@
 mod change;
 mod inspect;
 mod offsets;
+mod reset_target;
 mod offsets_file;
 
-pub(crate) use self::change::describe_deletion;
 use crate::client_options::ClientOptions;
 use crate::configs::{self, ConfigOptions};
 use crate::target::{Access, Sources};

@@ -229,7 +229,7 @@ fn check(change: &Change, new: &BrokerRegistration) -> Result<(), ControlError> 
         }
         Some(_) => Ok(()),
         None if change.image.brokers.len() >= rules.brokers_max => invalid(
-            "too many brokers are registered; remove unused ones with `millrace-controller brokers remove`",
+            "too many brokers are registered; remove unused ones with `millrace brokers remove`",
         ),
         None => Ok(()),
     }

@@ -85,7 +85,7 @@ async fn users(client: &ControlClient) -> anyhow::Result<Vec<UserSummary>> {
     match client.call(Status, TIME_MAX).await {
         Ok(status) if (Level::FIRST..needed).contains(&status.feature_level) => {
             bail!(
-                "users need feature level {needed}, and the cluster is at {}; upgrade all brokers and controllers, then run `millrace-controller features --raise {needed}`",
+                "users need feature level {needed}, and the cluster is at {}; upgrade all brokers and controllers, then run `millrace features --raise {needed}`",
                 status.feature_level
             )
         }

@@ -12,7 +12,7 @@ pub(super) fn check_policy(level: Level, name: &str, value: &str) -> Result<(), 
         return Ok(());
     }
     Err(ControlError::InvalidConfig(format!(
-        "{name}=compact needs feature level {needed}, and the cluster is at {level}. Upgrade all brokers and controllers, then run `millrace-controller features --raise {needed}`."
+        "{name}=compact needs feature level {needed}, and the cluster is at {level}. Upgrade all brokers and controllers, then run `millrace features --raise {needed}`."
     )))
 }
 

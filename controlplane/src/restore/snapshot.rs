@@ -1,4 +1,4 @@
-//! `millrace-controller restore --from-bucket`: makes both states of a stopped controller from a snapshot in the object store.
+//! `millrace restore --from-bucket`: makes both states of a stopped controller from a snapshot in the object store.
 //!
 //! The result depends on the snapshot alone, so every controller gets the same states at the same log position.
 

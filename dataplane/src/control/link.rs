@@ -309,13 +309,13 @@ impl<D: Door> Link<D> {
         } else if level >= Level::FIRST && self.needs_endpoints {
             tracing::error!(
                 %level,
-                "this broker stays fenced while the cluster's feature level is below {0}, which its listeners need; finish the upgrade and run `millrace-controller features --raise {0}`, or make PLAINTEXT the inter-broker listener",
+                "this broker stays fenced while the cluster's feature level is below {0}, which its listeners need; finish the upgrade and run `millrace features --raise {0}`, or make PLAINTEXT the inter-broker listener",
                 Level::SECURITY
             );
         } else if level >= Level::FIRST {
             tracing::warn!(
                 %level,
-                "the cluster's feature level is below {}, so other brokers do not learn of this broker's listeners; raise it with `millrace-controller features --raise`",
+                "the cluster's feature level is below {}, so other brokers do not learn of this broker's listeners; raise it with `millrace features --raise`",
                 Level::SECURITY
             );
         }

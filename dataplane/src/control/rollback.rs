@@ -8,7 +8,7 @@
 //!  evidence of a rollback                                     the halt ends with
 //!  the first registration's epoch is within the stored image  a keep-alive whose digest confirms the image
 //!  a controller says that its log lacks the image's position  a snapshot that has everything the image has
-//!  a staged delta or a snapshot goes back (`regression.rs`)   a snapshot from `millrace-controller restore` in which nothing goes back
+//!  a staged delta or a snapshot goes back (`regression.rs`)   a snapshot from `millrace restore` in which nothing goes back
 //!  the first digest of a stream differs
 //! ```
 //! A low index in a heartbeat response or a snapshot is no evidence: a deposed leader and a lagging follower send those too.
@@ -30,7 +30,7 @@ pub(super) const WATCH_PAUSE_MS: u64 = 100;
 pub(super) const RETRY_PAUSE_MS: u64 = 5_000;
 const REPORT_PAUSE_MS: u64 = 60_000;
 const DELETED_TOPICS_MAX: usize = 1_024;
-/// `millrace-controller restore` adds this to the index of the image that it installs. No log grows by so much.
+/// `millrace restore` adds this to the index of the image that it installs. No log grows by so much.
 pub(super) const RESTORE_INDEX_STEP: u64 = 1 << 40;
 
 /// The broker's image, and what has been seen of the stream that claims to continue it.
@@ -171,7 +171,7 @@ impl GuardedImage {
         tracing::error!(
             "this broker is ahead of the controllers, which were probably restored from an older copy: its metadata is at term {term}, \
              index {index}, but {}. The broker rejects writes and deletes nothing. To recover, stop the controllers and run \
-             `millrace-controller restore` with the metadata.image files of all brokers (docs/operate/recovery.md)",
+             `millrace restore` with the metadata.image files of all brokers (docs/operate/recovery.md)",
             halt.evidence
         );
     }

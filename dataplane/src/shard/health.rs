@@ -183,7 +183,7 @@ impl Reporter {
         if shard.image().feature_level < Level::REPLICA_REPORTS {
             if !shard.health.incomplete.take().is_empty() {
                 tracing::warn!(
-                    "cannot report incomplete replicas below feature level 8; raise it with `millrace-controller features --raise 8`"
+                    "cannot report incomplete replicas below feature level 8; raise it with `millrace features --raise 8`"
                 );
                 shard.metadata.changed.notify();
             }

@@ -1,15 +1,14 @@
 //! What an operator sees: exit codes, one clear line when something is wrong, tables when asked.
 
-use crate::controllers::support::{self, Cluster, PROGRAM};
+use crate::controllers::support::{self, Cluster};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 
 /// Runs the program to its end; answers with exit code, output and error lines.
 fn run(arguments: &[String]) -> (Option<i32>, String, String) {
-    let output = Command::new(PROGRAM).args(arguments).output().unwrap();
+    let output = support::operator_command(arguments).output().unwrap();
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     (
         output.status.code(),
@@ -224,8 +223,7 @@ async fn an_operator_gets_tables_and_the_same_as_json() {
     assert_eq!(status["controllers"].as_array().unwrap().len(), 6);
     for (what, cell) in [
         ("brokers", "192.0.2.1:9092"),
-        ("topics", "orders"),
-        ("groups", "billing"),
+        ("replicas", "orders"),
     ] {
         assert!(ask(&cluster, what, &[]).1.contains(cell), "{what}");
     }
@@ -238,16 +236,11 @@ async fn an_operator_gets_tables_and_the_same_as_json() {
     );
     assert_eq!(broker["version"], "test");
     assert!(broker["last_beat_ms"].as_u64().unwrap() < 60_000);
-    let (_, topics) = ask_json(&cluster, "topics");
+    let (_, topics) = ask_json(&cluster, "replicas");
     assert_eq!(topics.as_array().unwrap().len(), 3);
     assert_eq!(
         (&topics[2]["leader"], &topics[2]["in_sync"]),
         (&json!(7), &json!([7]))
-    );
-    let (_, groups) = ask_json(&cluster, "groups");
-    assert_eq!(
-        groups,
-        json!([{"group": "billing", "committed_offsets": 1, "protocol_type": null, "members": 0}])
     );
 }
 
@@ -306,7 +299,7 @@ async fn a_broker_that_never_returns_is_removed_and_what_only_it_has_is_said_to_
         "{removed}"
     );
     assert_eq!(ask_json(&cluster, "brokers").1, json!([]));
-    let (_, topics) = ask_json(&cluster, "topics");
+    let (_, topics) = ask_json(&cluster, "replicas");
     assert_eq!(topics[0]["replicas"], json!([7]));
     let (code, status) = ask_json(&cluster, "status");
     let problems = status["problems"].to_string();
@@ -325,7 +318,7 @@ async fn a_broker_that_never_returns_is_removed_and_what_only_it_has_is_said_to_
     cluster.operate("brokers admit 7", 1).await.unwrap();
     let broker = support::Broker::register(&client, 7, 2).await.unwrap();
     broker.beat(&client).await.unwrap();
-    let (_, topics) = ask_json(&cluster, "topics");
+    let (_, topics) = ask_json(&cluster, "replicas");
     assert_eq!(topics[0]["leader"], json!(7));
 }
 

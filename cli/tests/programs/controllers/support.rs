@@ -132,11 +132,11 @@ impl Cluster {
         let words: Vec<String> = command.split(' ').map(str::to_owned).collect();
         let later = self.later.contains(&asked);
         let run = move || {
-            let mut program = Command::new(PROGRAM);
+            let mut program = operator_command(&words);
             if later {
                 program.env("MILLRACE_TRY_LATER_LEVEL", "1");
             }
-            program.args(words).args(["--controllers", &address]);
+            program.args(["--controllers", &address]);
             program.args(credentials).output().unwrap()
         };
         let output = tokio::task::spawn_blocking(run).await.unwrap();
@@ -601,4 +601,17 @@ pub(crate) fn free_addresses(count: usize) -> Vec<String> {
         .collect();
     assert_eq!(addresses.len(), count);
     addresses
+}
+
+/// `millrace`, with every change confirmed, unless the command is one of `millrace-controller`.
+pub(crate) fn operator_command(words: &[String]) -> Command {
+    let name = words.first().map_or("", String::as_str);
+    let is_confirmed = ["brokers", "features", "quorum"].contains(&name);
+    let mut command = Command::new(if is_confirmed || name == "replicas" {
+        env!("CARGO_BIN_EXE_millrace")
+    } else {
+        PROGRAM
+    });
+    command.args(words).args(is_confirmed.then_some("--yes"));
+    command
 }

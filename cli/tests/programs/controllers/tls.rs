@@ -64,7 +64,7 @@ async fn a_quorum_over_tls_survives_its_leaders_and_grows() {
     let add = format!("quorum add 4={}", cluster.addresses[&4]);
     cluster.operate(&add, 1).await.unwrap();
     cluster.caught_up(4).await;
-    let table = cluster.operate("topics", 4).await.unwrap();
+    let table = cluster.operate("replicas", 4).await.unwrap();
     assert!(table.contains("after-offsets"), "{table}");
     assert!(cluster.operate("quorum status", 2).await.is_ok());
 }

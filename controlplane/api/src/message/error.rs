@@ -35,7 +35,7 @@ pub enum ControlError {
     WrongCluster(String),
     #[error("stale coordinator epoch or group generation")]
     FencedCommit,
-    #[error("the operation needs a higher feature level; see `millrace-controller features`")]
+    #[error("the operation needs a higher feature level; see `millrace features`")]
     UnsupportedVersion,
     #[error("no such group")]
     UnknownGroup,

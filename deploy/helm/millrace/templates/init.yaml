@@ -26,7 +26,7 @@ spec:
       containers:
         - name: init
           {{- include "millrace.containerSettings" . | nindent 10 }}
-          command: [millrace-controller, quorum, init]
+          command: [millrace, quorum, init]
           env:
             {{- include "millrace.controlEnv" . | nindent 12 }}
           resources:

@@ -1,9 +1,10 @@
-//! The administrative commands of `millrace-controller`, as subcommands of `millrace`. Here they ask before what cannot be undone.
+//! The `millrace` commands that use the controllers. Each checks its target, and asks before a
+//! change that cannot be undone.
 
-use super::admin::{self, check_target};
+use super::admin::{self, check_target, on_runtime};
 use super::args::{
-    AskArgs, BackupArgs, BalancerArgs, BalancerCommand, BrokersArgs, BrokersCommand, Command,
-    DeleteBackupArgs, FeaturesArgs, LossesArgs, QuorumCommand, ReassignArgs, RestoreArgs,
+    AskArgs, BackupArgs, BalancerArgs, BalancerCommand, BrokersArgs, BrokersCommand,
+    DeleteBackupArgs, FeaturesArgs, LossesArgs, QuorumCommand, ReassignArgs, ReplicasArgs, RestoreArgs,
     RestoreTopicArgs,
 };
 use super::{bucket_restore, mirror};
@@ -15,7 +16,7 @@ use std::fmt::Display;
 use std::process::ExitCode;
 
 #[derive(Subcommand)]
-pub(crate) enum Embedded {
+pub(crate) enum Command {
     /// Show whether the cluster is well and what to do if not, through its controllers. Exits with 0 only if it is well
     #[command(alias = "health")]
     Status(StatusArgs),
@@ -26,6 +27,8 @@ pub(crate) enum Embedded {
     /// Show what the balancer moves and why, or change its mode
     #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
     Balancer(BalancerArgs),
+    /// List each partition's leader, replicas and ISR, as the controllers have them. It needs no broker
+    Replicas(ReplicasArgs),
     /// Reassign a topic to the given brokers or change its replication factor. The balancer then leaves it alone
     Reassign(Confirmed<ReassignArgs>),
     /// Form a new cluster, or show or change the voters and the leader of the controller quorum
@@ -80,44 +83,49 @@ impl<T: Args> Confirmed<T> {
     }
 }
 
-pub(crate) fn run(command: Embedded, sources: &Sources) -> Result<ExitCode> {
-    let command = match command {
-        Embedded::Mirror(command) => return mirror::run(command, sources),
-        Embedded::Backup(args) => Command::Backup(args),
-        Embedded::Restore(it) if it.args.bucket.from_bucket => {
-            let restoring = bucket_restore::run(&it.args, Some(it.confirmation));
-            return admin::on_runtime(restoring).map(admin::show);
+pub(crate) fn run(command: Command, sources: &Sources) -> Result<ExitCode> {
+    match command {
+        Command::Mirror(command) => mirror::run(command, sources),
+        Command::Backup(args) => on_runtime(admin::backup(args)),
+        Command::Restore(it) if it.args.bucket.from_bucket => {
+            on_runtime(bucket_restore::run(&it.args, it.confirmation)).map(admin::show)
         }
-        Embedded::Restore(it) => Command::Restore(it.confirm(&"this host", |it| {
+        Command::Restore(it) => on_runtime(admin::restore(it.confirm(&"this host", |it| {
             Some(format!("replaces the metadata in {}", it.data.display()))
-        })?),
-        Embedded::Status(mut it) => {
+        })?)),
+        Command::Status(mut it) => {
             check_target(&mut it.ask, sources, Access::Read)?;
-            return admin::on_runtime(admin::status(it.ask, it.verbose));
+            on_runtime(admin::status(it.ask, it.verbose))
         }
-        Embedded::Balancer(mut args) => {
+        Command::Replicas(mut args) => {
+            check_target(&mut args.ask, sources, Access::Read)?;
+            on_runtime(admin::replicas(args))
+        }
+        Command::Balancer(mut args) => {
             check_balancer(&mut args, sources)?;
-            Command::Balancer(args)
+            on_runtime(admin::balancer(args))
         }
-        Embedded::Brokers(mut it) => {
+        Command::Brokers(mut it) => {
             let cluster = check_brokers(&mut it.args, sources)?;
-            Command::Brokers(it.confirm(&cluster, |it| match it.command {
+            let args = it.confirm(&cluster, |it| match it.command {
                 Some(BrokersCommand::Remove { id, .. }) => Some(format!(
                     "removes broker {id}; partitions that have no other replica stay offline"
                 )),
                 _ => None,
-            })?)
+            })?;
+            on_runtime(admin::brokers(args))
         }
-        Embedded::Reassign(mut it) => {
+        Command::Reassign(mut it) => {
             let cluster = check_target(&mut it.args.ask, sources, Access::Change)?;
-            Command::Reassign(it.confirm(&cluster, |it| {
+            let args = it.confirm(&cluster, |it| {
                 let (name, count) = (&it.name, it.replicas?);
                 Some(format!(
                     "gives topic {name} {count} replicas, and deletes any further ones"
                 ))
-            })?)
+            })?;
+            on_runtime(admin::reassign(args))
         }
-        Embedded::Quorum(mut it) => {
+        Command::Quorum(mut it) => {
             let cluster = check_quorum(&mut it.args.command, sources)?;
             let args = it.confirm(&cluster, |it| match it.command {
                 QuorumCommand::Remove { id, .. } => Some(format!(
@@ -125,36 +133,37 @@ pub(crate) fn run(command: Embedded, sources: &Sources) -> Result<ExitCode> {
                 )),
                 _ => None,
             })?;
-            Command::Quorum(args.command)
+            on_runtime(admin::quorum(args.command))
         }
-        Embedded::Features(mut it) => {
+        Command::Features(mut it) => {
             let access = Access::change_if(it.args.raise.is_some());
             let cluster = check_target(&mut it.args.ask, sources, access)?;
-            Command::Features(it.confirm(&cluster, |it| {
+            let args = it.confirm(&cluster, |it| {
                 Some(format!(
                     "raises the feature level to {}, so that earlier releases can no longer run",
                     it.raise?
                 ))
-            })?)
+            })?;
+            on_runtime(admin::features(args))
         }
-        Embedded::Losses(mut it) => {
+        Command::Losses(mut it) => {
             let access = Access::change_if(it.args.acknowledge);
             let cluster = check_target(&mut it.args.ask, sources, access)?;
-            Command::Losses(it.confirm(&cluster, |it| {
+            let args = it.confirm(&cluster, |it| {
                 (it.acknowledge).then(|| "erases the record of these losses".to_owned())
-            })?)
+            })?;
+            on_runtime(admin::losses(args))
         }
-        Embedded::DeleteBackup(mut it) => {
+        Command::DeleteBackup(mut it) => {
             let cluster = check_target(&mut it.args.ask, sources, Access::Change)?;
             let confirm = |effect: &str| it.confirmation.ask(&cluster, effect);
-            return admin::on_runtime(admin::delete_backup(it.args, confirm));
+            on_runtime(admin::delete_backup(it.args, confirm))
         }
-        Embedded::RestoreTopic(mut args) => {
+        Command::RestoreTopic(mut args) => {
             check_target(&mut args.ask, sources, Access::Change)?;
-            Command::RestoreTopic(args)
+            on_runtime(admin::restore_topic(args))
         }
-    };
-    admin::block_on(command)
+    }
 }
 
 fn check_balancer(args: &mut BalancerArgs, sources: &Sources) -> Result<Identity> {

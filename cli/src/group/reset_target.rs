@@ -1,12 +1,38 @@
-//! The flags of `groups reset-offsets` that choose the new offsets.
+//! The flags of `group reset-offsets` that choose the new offsets.
 
-use super::groups::Target;
-use super::time::parse_past_time;
 use clap::Args;
+use controlplane::operator::parse_past_time;
+use std::ops::Range;
+
+/// Where a group is to go on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    Earliest,
+    Latest,
+    Offset(i64),
+    /// So many records further, or back.
+    Shift(i64),
+    /// With the first record that is not older, in milliseconds since 1970.
+    Time(i64),
+}
+
+impl Target {
+    /// The new offset, clamped to the log. `at_time` is what ListOffsets found for [`Target::Time`].
+    pub(super) fn offset(self, log: Range<i64>, committed: Option<i64>, at_time: Option<i64>) -> i64 {
+        let wanted = match self {
+            Target::Earliest => log.start,
+            Target::Latest => log.end,
+            Target::Offset(offset) => offset,
+            Target::Shift(by) => committed.unwrap_or(log.start).saturating_add(by),
+            Target::Time(_) => at_time.filter(|offset| *offset >= 0).unwrap_or(log.end),
+        };
+        wanted.max(log.start).min(log.end)
+    }
+}
 
 #[derive(Args)]
 #[group(required = true, multiple = false)]
-pub struct TargetArgs {
+pub(super) struct TargetArgs {
     /// Reset to the log start offset
     #[arg(long)]
     to_earliest: bool,
@@ -25,7 +51,7 @@ pub struct TargetArgs {
 }
 
 impl TargetArgs {
-    pub fn target(&self) -> Target {
+    pub(super) fn target(&self) -> Target {
         let of_number = [
             self.to_offset.map(Target::Offset),
             self.to_time.map(Target::Time),
