@@ -5,9 +5,9 @@ use wire::messages::api_versions::ApiVersionsRequest;
 use wire::messages::produce::ProduceResponse;
 use wire::{ApiKey, Reader, ResponseHeader, Writer};
 
+use crate::topic::check;
 use kafka_client::connection::Sender;
 use kafka_client::request::encode_request;
-use crate::topic::check;
 
 /// Fails unless the answer is the one that is due and every partition took its batch.
 pub fn check_answer(frame: &[u8], version: i16, correlation_id: i32) -> Result<()> {

@@ -9,8 +9,8 @@ use wire::messages::list_offsets::{
 };
 use wire::{ApiKey, Array};
 
-use kafka_client::connection::Connection;
 use crate::topic::{Refusal, check};
+use kafka_client::connection::Connection;
 
 const POLLS_MAX: usize = 100;
 const POLL_PAUSE: Duration = Duration::from_millis(100);

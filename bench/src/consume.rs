@@ -7,7 +7,6 @@ use anyhow::{Context, Result, ensure};
 
 use crate::bounds::{self, Bounds};
 use crate::clock::now;
-use kafka_client::connection::Connection;
 use crate::fetch::{FetchLimits, Fetched, Fetcher};
 use crate::meter::{Meter, Output};
 use crate::run::{Limits, Run};
@@ -15,6 +14,7 @@ use crate::shares::{self, Share};
 use crate::topic::{self, Topic};
 use crate::units;
 use crate::verify::Verifier;
+use kafka_client::connection::Connection;
 
 #[derive(Debug, clap::Args)]
 pub struct Arguments {

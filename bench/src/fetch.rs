@@ -4,8 +4,8 @@ use anyhow::{Context, Result, ensure};
 use wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use wire::{ApiKey, Array, Batch, BatchError, ErrorCode, Reader, Records, Writer};
 
-use kafka_client::connection::Connection;
 use crate::topic::{Topic, check};
+use kafka_client::connection::Connection;
 
 /// Asks for no fetch session (KIP-227).
 const NO_SESSION_EPOCH: i32 = -1;

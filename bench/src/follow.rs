@@ -11,12 +11,12 @@ use wire::{Batch, RecordIter};
 use crate::bounds;
 use crate::clock::now;
 use crate::codec;
-use kafka_client::connection::Connection;
 use crate::fetch::{FetchLimits, Fetched, Fetcher};
 use crate::run::{Run, latency_histogram};
 use crate::shares::Share;
 use crate::stamp::{TimedStamp, is_of_run};
 use crate::topic::Topic;
+use kafka_client::connection::Connection;
 
 /// How long the last records may take to be delivered, once all have been acknowledged.
 const DELIVERY_WAIT: Duration = Duration::from_secs(5);

@@ -15,9 +15,9 @@ use wire::messages::offset_fetch::{
 };
 use wire::{ApiKey, Array, EncodeError, ErrorCode, Reader, Writer};
 
+use crate::topic::{Refusal, check};
 use kafka_client::connection::Connection;
 use kafka_client::request::encode_request;
-use crate::topic::{Refusal, check};
 
 /// The last versions that ask for a single group.
 const FIND_COORDINATOR_VERSION_MAX: i16 = 3;

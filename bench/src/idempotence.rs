@@ -4,8 +4,8 @@ use anyhow::{Context, Result};
 use wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use wire::{ApiKey, Reader, Writer};
 
-use kafka_client::connection::Connection;
 use crate::topic::check;
+use kafka_client::connection::Connection;
 
 /// A broker remembers this many batches of a producer in each partition, so no more may be unanswered.
 pub const IN_FLIGHT_MAX: u32 = 5;

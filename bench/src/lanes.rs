@@ -9,11 +9,11 @@ use wire::{ApiKey, Array, BATCH_HEADER_BYTES, BatchBuilder, Records, Splice, Wri
 
 use crate::clock;
 use crate::codec::{Codec, compress};
-use kafka_client::request::encode_request;
 use crate::filler::Filler;
 use crate::idempotence::{ProducerId, sequence_after};
 use crate::stamp::{STAMP_BYTES, Stamp, random_stream};
 use crate::topic::Topic;
+use kafka_client::request::encode_request;
 
 const CORRELATION_ID: Range<usize> = 8..12;
 const CRC: Range<usize> = 17..21;

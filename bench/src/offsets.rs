@@ -12,7 +12,6 @@ use futures::future::try_join;
 use wire::{ApiKey, Reader, ResponseHeader};
 
 use crate::clock::now;
-use kafka_client::connection::{Connection, Frames, Sender};
 use crate::groups::{self, Commit};
 use crate::meter::{Meter, Output};
 use crate::open::schedule::Schedule;
@@ -20,6 +19,7 @@ use crate::run::{Limits, Run};
 use crate::timer::Timer;
 use crate::topic;
 use crate::window::Window;
+use kafka_client::connection::{Connection, Frames, Sender};
 
 /// Groups whose offsets are read back after the run, spread over all.
 const GROUPS_READ_BACK_MAX: usize = 100;

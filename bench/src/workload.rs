@@ -3,12 +3,12 @@
 use anyhow::{Result, ensure};
 
 use crate::codec::Codec;
-use kafka_client::connection::Connection;
 use crate::idempotence::IN_FLIGHT_MAX;
 use crate::keys::Keys;
 use crate::lanes::Acks;
 use crate::topic::{self, Topic};
 use crate::units;
+use kafka_client::connection::Connection;
 
 const PARTITIONS_DEFAULT: i32 = 4;
 const IN_FLIGHT_DEFAULT: u32 = 8;

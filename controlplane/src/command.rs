@@ -5,8 +5,8 @@
 
 mod pruning;
 
-pub(crate) use self::pruning::IdRank;
 pub use self::pruning::IdPruning;
+pub(crate) use self::pruning::IdRank;
 use control_api::backup::BackupChange;
 use control_api::balancing::AutomaticMove;
 use control_api::codec::{self, Format};

@@ -67,7 +67,11 @@ pub fn run(arguments: Arguments) -> Result<()> {
     let token = EventData::new_u64(LISTENER);
     epoll::add(&poller, &listener, token, EventFlags::IN)?;
     // Whoever started the server learns the port from this line.
-    writeln!(io::stdout(), "listening on {address}, pid {}", std::process::id())?;
+    writeln!(
+        io::stdout(),
+        "listening on {address}, pid {}",
+        std::process::id()
+    )?;
 
     let mut handler = Handler::new(address.port(), journal);
     let mut connections: Vec<Option<Connection>> = (0..CONNECTIONS_MAX).map(|_| None).collect();

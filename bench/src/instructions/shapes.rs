@@ -6,13 +6,13 @@ use wire::messages::produce::{
 };
 use wire::{ApiKey, Array, BatchBuilder, Compression, Reader, Records, Writer};
 
-use kafka_client::connection::Connection;
 use crate::fetch::{FetchLimits, Fetched, Fetcher};
 use crate::filler::Filler;
 use crate::groups::{self, Commit};
 use crate::idempotence::ProducerId;
 use crate::topic::{self, Topic};
 use crate::{bounds, clock, codec};
+use kafka_client::connection::Connection;
 
 const TIMEOUT_MS: i32 = 30_000;
 

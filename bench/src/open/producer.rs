@@ -10,7 +10,6 @@ use super::outbox::Outbox;
 use super::requests::{RequestWriter, Sent};
 use crate::answers::{check_answer, send_fence};
 use crate::bounds;
-use kafka_client::connection::{Connection, Frames, Sender};
 use crate::idempotence::ProducerId;
 use crate::lanes::Acks;
 use crate::run::Run;
@@ -18,6 +17,7 @@ use crate::shares::Share;
 use crate::topic::Topic;
 use crate::window::Window;
 use crate::workload::Workload;
+use kafka_client::connection::{Connection, Frames, Sender};
 
 /// Small requests are sent several at a time.
 const SEND_BYTES: usize = 64 << 10;

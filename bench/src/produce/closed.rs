@@ -10,7 +10,6 @@ use super::Arguments;
 use crate::answers::{check_answer, send_fence};
 use crate::bounds;
 use crate::clock::now;
-use kafka_client::connection::{Connection, Frames, Sender};
 use crate::fetch::fetch_nothing;
 use crate::idempotence::ProducerId;
 use crate::keys::Chooser;
@@ -21,6 +20,7 @@ use crate::shares::{self, Share};
 use crate::topic::Topic;
 use crate::window::Window;
 use crate::workload::Workload;
+use kafka_client::connection::{Connection, Frames, Sender};
 
 /// Requests smaller than this are sent several at a time, larger ones from where they were built.
 const SEND_BYTES: usize = 64 << 10;

@@ -17,9 +17,7 @@ use control_api::ids::BrokerId;
 use control_api::level::Level;
 use control_api::message::QuorumChange;
 use control_api::security::scram::ScramMechanism;
-use controlplane::operator::{
-    self, Answer, Form, Move, PlannedDeletion, TopicRestoreRequest,
-};
+use controlplane::operator::{self, Answer, Form, Move, PlannedDeletion, TopicRestoreRequest};
 use process_support::parse::Addresses;
 use process_support::printable::printable_lines;
 use rustix::fs::Mode;
@@ -84,45 +82,45 @@ pub(super) async fn brokers(args: BrokersArgs) -> anyhow::Result<ExitCode> {
             let answer = operator::list_brokers(&client(ask)?, &controllers, form).await?;
             Ok(show(answer))
         }
-            BrokersCommand::Remove { id, ask } => {
-                let json = ask.json;
-                let done = operator::remove_broker(&client(ask)?, BrokerId(id)).await?;
-                let object = json!({ "broker": id, "removed": true, "report": done.trim_end() });
-                Ok(report(json, done.trim_end(), &object))
-            }
-            BrokersCommand::Admit { id, ask } => {
-                let json = ask.json;
-                operator::admit_broker(&client(ask)?, BrokerId(id)).await?;
-                let object = json!({ "broker": id, "admitted": true });
-                Ok(report(json, &format!("broker {id} may join"), &object))
-            }
-            BrokersCommand::Cordon { id, ask } => cordon(id, true, ask).await,
-            BrokersCommand::Uncordon { id, ask } => cordon(id, false, ask).await,
-            BrokersCommand::Maintenance { id, off, ask } => {
-                let json = ask.json;
-                operator::set_maintenance(&client(ask)?, BrokerId(id), !off).await?;
-                let text = format!(
-                    "broker {id} is {} maintenance",
-                    if off { "out of" } else { "in" }
-                );
-                Ok(report(
-                    json,
-                    &text,
-                    &json!({ "broker": id, "maintenance": !off }),
-                ))
-            }
-            BrokersCommand::Drain { id, wait, ask } => {
-                let wanted = Move::Drain(BrokerId(id));
-                let json = ask.json;
-                let moved = move_replicas(&client(ask)?, &wanted, &wait).await?;
-                match json {
-                    true => println!("{:#}", json!({ "broker": id, "moved": moved })),
-                    false => {
-                        println!("broker {id} has no replicas left; {moved} partitions were moved")
-                    }
+        BrokersCommand::Remove { id, ask } => {
+            let json = ask.json;
+            let done = operator::remove_broker(&client(ask)?, BrokerId(id)).await?;
+            let object = json!({ "broker": id, "removed": true, "report": done.trim_end() });
+            Ok(report(json, done.trim_end(), &object))
+        }
+        BrokersCommand::Admit { id, ask } => {
+            let json = ask.json;
+            operator::admit_broker(&client(ask)?, BrokerId(id)).await?;
+            let object = json!({ "broker": id, "admitted": true });
+            Ok(report(json, &format!("broker {id} may join"), &object))
+        }
+        BrokersCommand::Cordon { id, ask } => cordon(id, true, ask).await,
+        BrokersCommand::Uncordon { id, ask } => cordon(id, false, ask).await,
+        BrokersCommand::Maintenance { id, off, ask } => {
+            let json = ask.json;
+            operator::set_maintenance(&client(ask)?, BrokerId(id), !off).await?;
+            let text = format!(
+                "broker {id} is {} maintenance",
+                if off { "out of" } else { "in" }
+            );
+            Ok(report(
+                json,
+                &text,
+                &json!({ "broker": id, "maintenance": !off }),
+            ))
+        }
+        BrokersCommand::Drain { id, wait, ask } => {
+            let wanted = Move::Drain(BrokerId(id));
+            let json = ask.json;
+            let moved = move_replicas(&client(ask)?, &wanted, &wait).await?;
+            match json {
+                true => println!("{:#}", json!({ "broker": id, "moved": moved })),
+                false => {
+                    println!("broker {id} has no replicas left; {moved} partitions were moved")
                 }
-                Ok(ExitCode::SUCCESS)
             }
+            Ok(ExitCode::SUCCESS)
+        }
     }
 }
 
@@ -258,7 +256,10 @@ async fn move_replicas(
     operator::move_replicas(client, wanted, time, |text| eprintln!("{text}")).await
 }
 
-pub(super) async fn configs(command: Option<ConfigsCommand>, ask: AskArgs) -> anyhow::Result<ExitCode> {
+pub(super) async fn configs(
+    command: Option<ConfigsCommand>,
+    ask: AskArgs,
+) -> anyhow::Result<ExitCode> {
     match command {
         None => {
             let form = form(ask.json);

@@ -45,8 +45,7 @@ pub(super) async fn run(
     let reading = Snapshot::read_verified(&store, secret.as_ref(), bytes_max);
     let mut snapshot = reading.await.with_context(failed)?;
     let incomplete = snapshot.incomplete_partitions();
-    if !args.dry_run
-    {
+    if !args.dry_run {
         let mut effect = format!(
             "takes {config} from the old brokers, and replaces the metadata in {}",
             data.display()

@@ -4,8 +4,8 @@
 use super::admin::{self, check_target, on_runtime};
 use super::args::{
     AskArgs, BackupArgs, BalancerArgs, BalancerCommand, BrokersArgs, BrokersCommand,
-    DeleteBackupArgs, FeaturesArgs, LossesArgs, QuorumCommand, ReassignArgs, ReplicasArgs, RestoreArgs,
-    RestoreTopicArgs,
+    DeleteBackupArgs, FeaturesArgs, LossesArgs, QuorumCommand, ReassignArgs, ReplicasArgs,
+    RestoreArgs, RestoreTopicArgs,
 };
 use super::{bucket_restore, mirror};
 use crate::confirm::Confirmation;

@@ -1,6 +1,7 @@
 //! `millrace group delete` and `reset-offsets`.
 
 use super::offsets::{GroupOffsets, clamp};
+use super::reset_target::{Target, TargetArgs};
 use crate::confirm::Confirmation;
 use crate::model::lag::Progress;
 use crate::model::records::name_all;
@@ -8,7 +9,6 @@ use crate::output::{self, Format, counted};
 use crate::target::Identity;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, value_parser};
-use super::reset_target::{Target, TargetArgs};
 use controlplane::operator::{Table, format_time};
 use kafka_client::Client;
 use kafka_client::offsets::Offsets;

@@ -3,8 +3,8 @@
 mod change;
 mod inspect;
 mod offsets;
-mod reset_target;
 mod offsets_file;
+mod reset_target;
 
 use crate::client_options::ClientOptions;
 use crate::configs::{self, ConfigOptions};

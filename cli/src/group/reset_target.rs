@@ -18,7 +18,12 @@ pub(super) enum Target {
 
 impl Target {
     /// The new offset, clamped to the log. `at_time` is what ListOffsets found for [`Target::Time`].
-    pub(super) fn offset(self, log: Range<i64>, committed: Option<i64>, at_time: Option<i64>) -> i64 {
+    pub(super) fn offset(
+        self,
+        log: Range<i64>,
+        committed: Option<i64>,
+        at_time: Option<i64>,
+    ) -> i64 {
         let wanted = match self {
             Target::Earliest => log.start,
             Target::Latest => log.end,

@@ -178,9 +178,7 @@ pub(crate) fn level_name(word: &str) -> &str {
 fn is_understood(directive: &str) -> bool {
     directive.contains(['=', '[', ':'])
         || directive.parse::<LevelFilter>().is_ok()
-        || CRATES
-            .iter()
-            .any(|name| name.starts_with(directive))
+        || CRATES.iter().any(|name| name.starts_with(directive))
 }
 
 struct EscapedFields;
@@ -230,7 +228,11 @@ mod tests {
             ("WARNING", "warn", false),
             ("warn, dataplane = Warning", "warn,dataplane=warn", false),
             ("dataplane", "dataplane", false),
-            ("dataplane::replica=debug", "dataplane::replica=debug", false),
+            (
+                "dataplane::replica=debug",
+                "dataplane::replica=debug",
+                false,
+            ),
             ("dataplane_net", "dataplane_net", false),
             ("inf0", "info,inf0", true),
             ("debug,other", "debug,other", true),

@@ -9,7 +9,6 @@ pub mod parts;
 pub mod roster;
 pub mod topology;
 
-
 use self::as_list::AsList;
 use self::parts::{ConsumersUpdate, GenerationAmendment};
 use self::roster::{Roster, RosterKind, RosterUpdate};

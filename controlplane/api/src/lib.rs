@@ -52,4 +52,3 @@ pub mod tiering;
 pub mod tls;
 pub mod topic_config;
 pub mod transactions;
-

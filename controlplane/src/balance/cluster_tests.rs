@@ -7,7 +7,7 @@ mod loads;
 mod scenarios;
 
 use super::{Monitor, Round};
-use crate::command::{MetaCommand};
+use crate::command::MetaCommand;
 use crate::meta::MetaState;
 use control_api::balancing::{
     AutomaticMove, BalancerStatus, DiskUse, MoveReason, Obstacle, ShardReport,
@@ -216,8 +216,7 @@ impl Cluster {
         self.status = round.status;
         if self.state.feature_level() >= Level::PARTIAL_FAILURES {
             let command = MetaCommand::AvoidBrokers(round.avoided);
-            self.state
-                .apply(self.state.image().position(), &command);
+            self.state.apply(self.state.image().position(), &command);
         }
         round.moves
     }

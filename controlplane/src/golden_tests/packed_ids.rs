@@ -1,7 +1,7 @@
 //! Samples of packed transactional ids and of inspections, both from feature level 11.
 
 use super::transactions;
-use crate::command::{OffsetsCommand};
+use crate::command::OffsetsCommand;
 use crate::offsets::OffsetsState;
 use control_api::inspection::{DiskState, Inspected, Inspection, LogLevel, StateOwner, StoreState};
 use control_api::level::Level;

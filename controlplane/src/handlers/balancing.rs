@@ -2,7 +2,7 @@
 
 use super::{Backend, Handlers, RaftGroup};
 use crate::balance::{Monitor, Round};
-use crate::command::{MetaCommand};
+use crate::command::MetaCommand;
 use crate::meta::MetaState;
 use control_api::balancing::AutomaticMove;
 use control_api::calls::{DescribeBalancer, Handler, Outcome, ReportLoad, Results, SetManualTopic};

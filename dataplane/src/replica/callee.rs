@@ -14,8 +14,8 @@ use super::call_frame::{self, CallReader, Received};
 use super::link::Link;
 use super::probe;
 use super::receiver::StreamError;
-use crate::messages::broker::{BrokerRequest, BrokerResponse};
 use crate::io::{Gather, Io};
+use crate::messages::broker::{BrokerRequest, BrokerResponse};
 use crate::partition::batch_admission::Author;
 use crate::shard::broker_calls::{CLASSES, CallError, Class};
 use crate::shard::{Shard, internal_client};
@@ -107,7 +107,12 @@ impl<I: Io> Callee<I> {
     }
 
     /// Counts `bytes` against the request's class until it has its response.
-    fn run(self: &Rc<Self>, request: Received<BrokerRequest>, bytes: usize, responses: &Rc<Responses>) {
+    fn run(
+        self: &Rc<Self>,
+        request: Received<BrokerRequest>,
+        bytes: usize,
+        responses: &Rc<Responses>,
+    ) {
         let class = Class::of(&request.message) as usize;
         self.running_bytes[class].update(|running| running + bytes);
         let callee = self.clone();
@@ -147,7 +152,9 @@ async fn handle<I: Io>(shard: &Shard<I>, request: BrokerRequest) -> BrokerRespon
             )
         }
         BrokerRequest::Probe { broker, topics } => probe::respond(&shard.services, broker, &topics),
-        BrokerRequest::Backup(request) => BrokerResponse::Backup(shard.backup.ask_shards(&request).await),
+        BrokerRequest::Backup(request) => {
+            BrokerResponse::Backup(shard.backup.ask_shards(&request).await)
+        }
         BrokerRequest::Admit(request) => match router.admit_here(request).await {
             Ok(admitted) => BrokerResponse::Admitted(admitted),
             Err(error) => BrokerResponse::Failed(error as i16),

@@ -16,8 +16,8 @@ use super::link::{Link, Role, STABLE_MS};
 use super::receiver::StreamError;
 use crate::io::{Gather, Io};
 use crate::limits::SEND_BYTES_MAX;
-use crate::shard::Shard;
 use crate::messages::broker::BrokerResponse;
+use crate::shard::Shard;
 use crate::shard::broker_calls::CallQueue;
 use crate::task::select;
 

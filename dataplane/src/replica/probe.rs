@@ -16,8 +16,8 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use wire::ErrorCode;
 
-use crate::messages::broker::{BrokerRequest, BrokerResponse};
 use crate::io::{Instant, Io};
+use crate::messages::broker::{BrokerRequest, BrokerResponse};
 use crate::shard::broker_calls::{Class, PendingCall};
 use crate::shard::services::Services;
 use crate::task::select;

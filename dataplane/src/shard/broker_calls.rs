@@ -3,8 +3,8 @@
 //! It knows no sockets; `replica/caller.rs` sends what is queued here. Admits and markers have separate limits, because a coordinator
 //! holds an Admit until earlier markers are written.
 
-use crate::messages::broker::{BrokerRequest, BrokerResponse};
 use crate::io::Instant;
+use crate::messages::broker::{BrokerRequest, BrokerResponse};
 use crate::task::calls::{Call, CallId, Calls, OpenCount};
 use crate::task::event::Event;
 use crate::task::log_limit::LogLimit;
@@ -67,7 +67,9 @@ impl Class {
         match request {
             BrokerRequest::WriteMarkers(_) | BrokerRequest::Probe { .. } => Class::Markers,
             BrokerRequest::Admit(_) => Class::Admit,
-            BrokerRequest::Append { .. } | BrokerRequest::ListEnds(_) | BrokerRequest::Backup(_) => Class::ShareGroups,
+            BrokerRequest::Append { .. }
+            | BrokerRequest::ListEnds(_)
+            | BrokerRequest::Backup(_) => Class::ShareGroups,
         }
     }
 }

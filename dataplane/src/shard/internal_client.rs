@@ -3,9 +3,9 @@
 use super::Shard;
 use super::broker_calls::{self, CallError};
 use super::question::Question;
-use crate::messages::broker::{BrokerRequest, BrokerResponse};
 use crate::connection::frame_memory::SharedRecords;
 use crate::io::{Buffer, Io, Slice};
+use crate::messages::broker::{BrokerRequest, BrokerResponse};
 use crate::partition::batch_admission::{self, Author, NotAdmitted, Prepared};
 use crate::partition::foreign_appends::{ForeignBatch, ForeignRequest};
 use crate::partition::routes::{PartitionKey, Place, ShardId};

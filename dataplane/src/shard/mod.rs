@@ -42,7 +42,6 @@ pub mod unflushed;
 pub mod unverified;
 pub(crate) mod watermarks;
 
-
 use self::backup_port::BackupPort;
 use self::broker_calls::BrokerCalls;
 use self::health_state::{Health, Watermarks};

@@ -3,9 +3,9 @@
 //! Every method may be called on any shard and has a deadline. A request that cannot be delivered, or whose outcome is unknown, fails
 //! with a retriable error.
 
-use crate::messages::broker::{BrokerRequest, BrokerResponse};
 use crate::io::{Instant, Io};
 use crate::log::Offset;
+use crate::messages::broker::{BrokerRequest, BrokerResponse};
 use crate::messages::transaction::{
     CoordinatorAnswer, CoordinatorRequest, CoordinatorResponse, FirstOffsets, MarkerResult,
 };
@@ -83,7 +83,8 @@ impl<I: Io> TransactionRouter<I> {
             Ok(
                 BrokerResponse::MarkersWritten(_)
                 | BrokerResponse::Appended
-                | BrokerResponse::Ends(_) | BrokerResponse::Backup(_),
+                | BrokerResponse::Ends(_)
+                | BrokerResponse::Backup(_),
             )
             | Err(CallError::Unreachable | CallError::Overloaded | CallError::TimedOut) => {
                 Err(ErrorCode::CoordinatorNotAvailable)
@@ -310,7 +311,8 @@ fn marker_results(outcome: Result<BrokerResponse, CallError>, count: usize) -> V
             BrokerResponse::MarkersWritten(_)
             | BrokerResponse::Admitted(_)
             | BrokerResponse::Appended
-            | BrokerResponse::Ends(_) | BrokerResponse::Backup(_),
+            | BrokerResponse::Ends(_)
+            | BrokerResponse::Backup(_),
         )
         | Err(CallError::Unreachable | CallError::Overloaded | CallError::TooLarge) => {
             ErrorCode::BrokerNotAvailable

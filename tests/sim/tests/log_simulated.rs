@@ -159,8 +159,11 @@ fn try_append(log: &Log<SimIo>, bytes: &[u8]) -> Result<Appended, AppendError> {
         true => batch.check_crc().unwrap(),
         false => drop(batch.validate().unwrap()),
     }
-    log.appender()
-        .append_as_leader(&batch, log.latest_epoch().unwrap(), Acknowledgement::FromMemory)
+    log.appender().append_as_leader(
+        &batch,
+        log.latest_epoch().unwrap(),
+        Acknowledgement::FromMemory,
+    )
 }
 
 async fn append(log: &Log<SimIo>, bytes: &[u8]) -> Appended {

@@ -7,12 +7,14 @@ use std::rc::Rc;
 use control_api::codec;
 use control_api::ids::{BrokerEpoch, BrokerId, TopicId};
 use control_api::secured::SecretSource;
-use control_api::transactions::calls::{AdmitMode, AdmitRequest, MarkerSafety, WriteMarkersRequest};
+use control_api::transactions::calls::{
+    AdmitMode, AdmitRequest, MarkerSafety, WriteMarkersRequest,
+};
 use control_api::transactions::{Marker, PartitionId, Producer};
-use dataplane::messages::broker::{BrokerRequest, BrokerResponse};
 use dataplane::connection::frame::FrameReader;
 use dataplane::connection::stream::Stream;
 use dataplane::io::{Gather, Io};
+use dataplane::messages::broker::{BrokerRequest, BrokerResponse};
 use dataplane::replica::handshake::{self, Admission, Hello, Purpose};
 use dataplane::replica::link::{Link, Role};
 use millrace_tests::cluster::broker::address;

@@ -74,7 +74,15 @@ fn a_sink_without_a_file_or_a_port_says_so() {
     for arguments in [
         &["sink", "--port", "0"][..],
         &["sink", "--port", "0", "--data", "/nowhere/file"],
-        &["sink", "--port", &sink.port, "--file-bytes", "16m", "--data", sink.file.to_str().unwrap()],
+        &[
+            "sink",
+            "--port",
+            &sink.port,
+            "--file-bytes",
+            "16m",
+            "--data",
+            sink.file.to_str().unwrap(),
+        ],
     ] {
         let output = Command::new(PROGRAM).args(arguments).output().unwrap();
         assert!(!output.status.success());

@@ -221,10 +221,7 @@ async fn an_operator_gets_tables_and_the_same_as_json() {
     );
     assert_eq!(alone["controllers"].as_array().unwrap().len(), 6);
     assert_eq!(status["controllers"].as_array().unwrap().len(), 6);
-    for (what, cell) in [
-        ("brokers", "192.0.2.1:9092"),
-        ("replicas", "orders"),
-    ] {
+    for (what, cell) in [("brokers", "192.0.2.1:9092"), ("replicas", "orders")] {
         assert!(ask(&cluster, what, &[]).1.contains(cell), "{what}");
     }
     let (_, brokers) = ask_json(&cluster, "brokers");

@@ -5,11 +5,11 @@
 use super::verifiers::public_key;
 use super::{Truststore, algorithms, pkcs12};
 use crate::secret;
-use process_support::parse;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use p12_keystore::Pkcs12Archive;
 use p12_keystore::error::Error as Pkcs12Error;
+use process_support::parse;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use std::fs::File;

@@ -118,9 +118,7 @@ impl<I: Io> Transactions<'_, I> {
         let bytes = marker::encode(id, epoch, content, self.io.wall_clock_ms());
         let batch = Batch::first(&Records::from_slice(&bytes));
         let batch = batch.map_err(|error| Refused::Code(error.code()))?;
-        let appended = self
-            .partition
-            .append(&batch, Acknowledgement::AfterFlush);
+        let appended = self.partition.append(&batch, Acknowledgement::AfterFlush);
         let appended = appended.map_err(|error| match error {
             AppendError::Busy => Refused::Busy,
             other => Refused::Code(errors::append_error_code(&other)),

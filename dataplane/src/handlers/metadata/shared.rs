@@ -4,7 +4,7 @@
 //! response, and its charge, until no connection is sending it. If clients that do not read have
 //! filled the cache, a response is charged to its own connection, which a shortage can close.
 
-use crate::io::{ResponseErrors, Buffer, Charge, Gather, GatherPart, Io, MemoryBudget};
+use crate::io::{Buffer, Charge, Gather, GatherPart, Io, MemoryBudget, ResponseErrors};
 use crate::limits::FRESH_STEP_BYTES;
 use crate::request::errors::RequestError;
 use crate::request::memory::RequestMemory;

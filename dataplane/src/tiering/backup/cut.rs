@@ -19,11 +19,11 @@ use futures::future::{join, join_all};
 use crate::io::{Instant, Io};
 use crate::messages::backup::{BackupRequest, BackupResponse, Sample};
 use crate::messages::broker::{BrokerRequest, BrokerResponse};
+use crate::shard::Shard;
 use crate::shard::broker_calls::{APPEND_BYTES_MAX, CallError, Class};
 use crate::shard::services::Services;
-use control_api::codec;
-use crate::shard::Shard;
 use crate::task::select;
+use control_api::codec;
 
 const METADATA_WAIT_MS_MAX: u64 = 5_000;
 const RESPONSE_MS_MAX: u64 = 3_000;

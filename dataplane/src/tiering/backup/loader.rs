@@ -436,7 +436,11 @@ impl<I: Io> Load<'_, I> {
             if !self.is_elected() || self.shard.stopping.get() {
                 bail!("another replica was elected, or the broker is stopping");
             }
-            match self.partition.follower().append_as_follower(batch, Acknowledgement::AfterFlush) {
+            match self
+                .partition
+                .follower()
+                .append_as_follower(batch, Acknowledgement::AfterFlush)
+            {
                 Err(AppendError::Busy) => self.partition.room(batch.bytes.len()).await,
                 appended => return appended.map(drop).map_err(|error| anyhow!("{error}")),
             }

@@ -18,10 +18,11 @@ async fn append_checked(log: &Log<SimIo>, bytes: &[u8]) {
     loop {
         let mut batch = Batch::first(&Records::from_slice(bytes)).unwrap();
         batch.set_times(&batch.validate().unwrap().unwrap());
-        match log
-            .appender()
-            .append_as_leader(&batch, log.latest_epoch().unwrap(), Acknowledgement::FromMemory)
-        {
+        match log.appender().append_as_leader(
+            &batch,
+            log.latest_epoch().unwrap(),
+            Acknowledgement::FromMemory,
+        ) {
             Ok(_) => return,
             Err(AppendError::Busy) => log.appender().room(bytes.len()).await,
             Err(error) => panic!("{error}"),

@@ -49,7 +49,10 @@ pub(super) async fn follow(log: &Log<SimIo>, bytes: &[u8]) -> Result<(), AppendE
     for batch in Records::from_slice(bytes).batches() {
         let batch = batch.unwrap();
         loop {
-            match log.appender().append_as_follower(&batch, Acknowledgement::AfterFlush) {
+            match log
+                .appender()
+                .append_as_follower(&batch, Acknowledgement::AfterFlush)
+            {
                 Ok(_) => break,
                 Err(AppendError::Busy) => log.appender().room(batch.bytes.len()).await,
                 Err(error) => return Err(error),

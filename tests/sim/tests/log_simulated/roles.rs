@@ -36,7 +36,9 @@ async fn partition(io: &SimIo) -> Rc<Partition<SimIo>> {
 
 fn produce(partition: &Partition<SimIo>, bytes: &[u8]) -> Appended {
     let batch = Batch::first(&Records::from_slice(bytes)).unwrap();
-    partition.append(&batch, Acknowledgement::FromMemory).unwrap()
+    partition
+        .append(&batch, Acknowledgement::FromMemory)
+        .unwrap()
 }
 
 #[test]
@@ -73,7 +75,10 @@ fn an_answer_is_for_a_batch_of_its_epoch_and_not_for_whatever_has_its_offset_lat
         let mut bytes = one(b"of the new leader");
         wire::stamp_offset_and_epoch(&mut bytes, 1, 2);
         let batch = Batch::first(&Records::from_slice(&bytes)).unwrap();
-        partition.follower().append_as_follower(&batch, Acknowledgement::AfterFlush).unwrap();
+        partition
+            .follower()
+            .append_as_follower(&batch, Acknowledgement::AfterFlush)
+            .unwrap();
         partition.lead(LeaderEpoch(3));
         let after = produce(&partition, &one(b"of the old leader again"));
         let waited = partition
@@ -107,7 +112,10 @@ fn an_epoch_of_another_leader_begins_with_its_first_batch_and_not_where_we_ended
         let mut bytes = one(b"still of the first leader");
         wire::stamp_offset_and_epoch(&mut bytes, first.next_offset.0, 1);
         let batch = Batch::first(&Records::from_slice(&bytes)).unwrap();
-        partition.follower().append_as_follower(&batch, Acknowledgement::AfterFlush).unwrap();
+        partition
+            .follower()
+            .append_as_follower(&batch, Acknowledgement::AfterFlush)
+            .unwrap();
         assert_eq!(partition.offsets().epoch_end(1).end_offset, 2);
         assert_eq!(partition.offsets().epoch_end(2).end_offset, 2);
     })

@@ -14,9 +14,7 @@ use control_api::level::{Level, Levels};
 use control_api::message::{
     ControlError, QuorumChange, QuorumMember, QuorumStatus, RaftGroupStatus, Response,
 };
-use controlplane::command::{
-    Command, MetaCommand, OffsetsCommand, proposed,
-};
+use controlplane::command::{Command, MetaCommand, OffsetsCommand, proposed};
 use controlplane::handlers::{Backend, HandlerState, Handlers, RaftGroup};
 use controlplane::meta::MetaState;
 use controlplane::offsets::OffsetsState;
