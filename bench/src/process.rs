@@ -1,7 +1,6 @@
 //! What a process has used, from `/proc`: processor time and memory, of this process and of the one under test; and how much of the
 //! cores that this process may run on was used by anyone, the kernel included.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
@@ -30,17 +29,6 @@ pub fn processor_seconds(pid: u32) -> Option<f64> {
 /// Seconds of processor time that the calling thread has used, or `None` where the kernel does not count that.
 pub fn thread_processor_seconds() -> Option<f64> {
     scheduled_seconds(Path::new("/proc/thread-self"))
-}
-
-/// Seconds of processor time of each thread that a process has now, by the thread's id: to the nanosecond, for what takes less than a tick.
-pub fn processor_seconds_by_thread(pid: u32) -> Option<BTreeMap<u32, f64>> {
-    let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?;
-    let of_thread = |thread: fs::DirEntry| {
-        let id = thread.file_name().to_str()?.parse().ok()?;
-        Some((id, scheduled_seconds(&thread.path())?))
-    };
-    // A thread may end while the others are looked at.
-    Some(threads.flatten().filter_map(of_thread).collect())
 }
 
 fn scheduled_seconds(thread: &Path) -> Option<f64> {

@@ -40,7 +40,6 @@ pub(crate) async fn answer(
             let describe = move || Inspected::Store(describe_store(&image));
             node.run_blocking(describe).await
         }
-        _ => Err(ControlError::UnsupportedVersion),
     }
 }
 

@@ -49,3 +49,8 @@ impl LogEnds {
         ends
     }
 }
+
+/// How many records a group has yet to read. Records below the log start are deleted and do not count.
+pub fn lag_of(committed: i64, log: Range<i64>) -> i64 {
+    log.end.saturating_sub(committed.max(log.start)).max(0)
+}

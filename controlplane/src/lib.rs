@@ -54,3 +54,5 @@ mod supervise;
 mod testing;
 mod votes;
 mod watch;
+
+pub use lags::lag_of;

@@ -47,10 +47,6 @@ pub const BATCH_BYTES_SOFT_MAX: usize = 4 << 20;
 pub const LOG_ENTRIES_MAX: u64 = 1_000_000;
 /// With little memory it is due after one entry for each so many bytes. An entry takes about a twentieth of that.
 pub const MEMORY_BYTES_PER_LOG_ENTRY: usize = 4 << 10;
-/// This and the next two are unused. Releases export them.
-pub const MEMORY_BYTES_PER_OFFSET: usize = 650;
-pub const MEMORY_BYTES_PER_GROUP: usize = 2_000;
-pub const MEMORY_PER_STORED_BYTE: usize = 4;
 /// Lasting state may take a quarter of the memory, and transient state an eighth. The rest is for
 /// the copies that snapshots make, and for caches and requests.
 pub(crate) const MEMORY_PER_LASTING_BYTE: usize = 4;

@@ -10,7 +10,8 @@ use control_api::ids::LeaderEpoch;
 use dataplane::io::ring::RingIo;
 use dataplane::log::limits::FREED_BYTES_AT_ONCE;
 use dataplane::log::{
-    AppendError, Appended, Bound, Level, Log, LogConfig, LogShared, Offset, SpareSegments,
+    Acknowledgement, AppendError, Appended, Bound, Level, Log, LogConfig, LogShared, Offset,
+    SpareSegments,
 };
 use dataplane::partition::Leadership;
 use ring::{Ring, RingConfig};
@@ -73,6 +74,7 @@ async fn append(log: &Log<RingIo>, bytes: &[u8]) -> Appended {
         match log.appender().append_as_leader(
             &Batch::first(&Records::from_slice(bytes)).unwrap(),
             log.latest_epoch().unwrap(),
+            Acknowledgement::FromMemory,
         ) {
             Ok(appended) => return appended,
             Err(AppendError::Busy) => log.appender().room(bytes.len()).await,

@@ -12,7 +12,6 @@ const LATENCY_DIGITS: u8 = 3;
 const LATENCY_NANOS_MAX: u64 = 60_000_000_000;
 
 pub(super) struct Timing {
-    pub(super) quick: bool,
     /// Of each figure.
     pub(super) duration: Duration,
     pub(super) file_bytes: u64,
@@ -24,14 +23,12 @@ impl Timing {
     pub(super) fn new(quick: bool) -> Self {
         if quick {
             Self {
-                quick,
                 duration: Duration::from_millis(200),
                 file_bytes: 64 << 20,
                 cold_bytes: 64 << 20,
             }
         } else {
             Self {
-                quick,
                 duration: Duration::from_millis(700),
                 file_bytes: 1 << 30,
                 cold_bytes: 256 << 20,

@@ -1,6 +1,7 @@
 //! How far a group of any type is behind.
 
 use anyhow::Result;
+use controlplane::lag_of;
 use kafka_client::Client;
 use kafka_client::offsets::TopicPartition;
 use kafka_client::share_groups::SHARE;
@@ -65,9 +66,4 @@ impl Progress {
         let mut lags = self.partitions().map(|it| self.lag(it, logs));
         lags.try_fold(0_i64, |sum, lag| Some(sum.saturating_add(lag?)))
     }
-}
-
-/// How many records a group has yet to read. Records below the log start are deleted and do not count.
-fn lag_of(committed: i64, log: Range<i64>) -> i64 {
-    log.end.saturating_sub(committed.max(log.start)).max(0)
 }

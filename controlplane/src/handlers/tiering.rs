@@ -71,7 +71,6 @@ impl<B: Backend> Handler<ExportOffsets> for Handlers<B> {
                 Ok(OffsetPage::default())
             }
             Some(ExportStep::Page { token, number }) => self.pinned_page(token, number).await,
-            Some(_) => Err(ControlError::UnsupportedVersion),
         }
     }
 }

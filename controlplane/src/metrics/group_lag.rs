@@ -1,8 +1,7 @@
 //! Computes the lag of one consumer group or share group.
 
-use crate::lags::KnownEnds;
+use crate::lags::{KnownEnds, lag_of};
 use crate::offsets::view::GroupView;
-use crate::operator::lag_of;
 use control_api::image::{MetadataImage, TopicRecord};
 use control_api::share::PartitionId;
 use std::ops::Range;

@@ -226,20 +226,6 @@ impl OffsetsState {
         Some(self.groups.get(group)?.summary(group))
     }
 
-    /// Each group with how many members its last generation has, if it had one, and what it has committed.
-    pub fn each_group(
-        &self,
-        mut look: impl FnMut(&str, Option<usize>, &mut dyn Iterator<Item = ((TopicId, u32), i64)>),
-    ) {
-        for (name, group) in self.groups.iter() {
-            let last = group.completed.as_ref();
-            let members = last.map(|last| last.members.len());
-            let offsets = group.offsets.iter();
-            let mut offsets = offsets.map(|(key, committed)| (*key, committed.offset));
-            look(name, members, &mut offsets);
-        }
-    }
-
     /// Which commands may be in the log; none until `meta` has told.
     pub fn feature_level(&self) -> Level {
         self.feature_level

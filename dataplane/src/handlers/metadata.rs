@@ -172,7 +172,7 @@ pub(crate) async fn handle<I: Io>(
         is_sound,
     };
     if partitions < SHARED_PARTITIONS_MIN {
-        return outline.encode(context.to, answer).await.map(drop);
+        return outline.encode(context.to, answer).await;
     }
     let key = outline.key(&mut pace).await;
     let encode = async |encoded: &mut Gather| outline.encode(context.to, encoded).await;
@@ -207,8 +207,7 @@ impl Outline<'_> {
         })
     }
 
-    /// Returns the last error code in the response, or 0.
-    async fn encode(&self, to: AnswerTo, answer: &mut Gather) -> Result<i16, RequestError> {
+    async fn encode(&self, to: AnswerTo, answer: &mut Gather) -> Result<(), RequestError> {
         let image: &MetadataImage = self.image;
         let mut pace = Pace::default();
         let mut described: Vec<Vec<PartitionAnswer>> = Vec::with_capacity(self.topics.len());
@@ -254,17 +253,14 @@ impl Outline<'_> {
             cluster_authorized_operations: self.cluster_operations,
             ..Default::default()
         };
-        let mut last_error = 0;
         respond_in_turns(answer, to, async |writer, version| {
-            let encoded = response.encode_in_turns(writer, version).await;
-            last_error = writer.last_error();
-            encoded
+            response.encode_in_turns(writer, version).await
         })
         .await?;
         drop(topics);
         Pace::default().let_go(partitions, 1).await;
         Pace::default().let_go(described, 1).await;
-        Ok(last_error)
+        Ok(())
     }
 }
 

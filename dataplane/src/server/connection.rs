@@ -33,7 +33,6 @@ use smallvec::SmallVec;
 use std::cell::Cell;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use wire::{ApiKey, DecodeError, EncodeError};

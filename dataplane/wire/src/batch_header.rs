@@ -23,7 +23,6 @@ const COMPRESSION: i16 = 0x07;
 pub(crate) const LOG_APPEND_TIME: i16 = 0x08;
 pub(crate) const TRANSACTIONAL: i16 = 0x10;
 pub(crate) const CONTROL: i16 = 0x20;
-const DELETE_HORIZON: i16 = 0x40;
 
 /// How the records of a batch are compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,11 +73,6 @@ impl BatchAttributes {
 
     pub fn is_control(self) -> bool {
         self.0 & CONTROL != 0
-    }
-
-    /// Whether the base timestamp is the time at which tombstones may be removed (KIP-534).
-    pub fn has_delete_horizon(self) -> bool {
-        self.0 & DELETE_HORIZON != 0
     }
 }
 

@@ -7,7 +7,7 @@
 use std::io::Write;
 use std::path::Path;
 
-use dataplane::log::{Log, LogConfig, LogShared, SpareSegments};
+use dataplane::log::{Acknowledgement, Log, LogConfig, LogShared, SpareSegments};
 use dataplane::partition::Leadership;
 use libfuzzer_sys::fuzz_target;
 use millrace_tests::sim::{SimOptions, Simulation};

@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use dataplane::log::{Bound, Log, LogConfig, LogShared, SpareSegments};
+use dataplane::log::{Acknowledgement, Bound, Log, LogConfig, LogShared, SpareSegments};
 use dataplane::partition::Leadership;
 use libfuzzer_sys::fuzz_target;
 use millrace_tests::sim::{SimOptions, Simulation};

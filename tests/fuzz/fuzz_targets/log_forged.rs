@@ -8,7 +8,7 @@ use std::path::Path;
 
 use control_api::ids::LeaderEpoch;
 use config_tables::topic_config::CompactionConfig;
-use dataplane::log::{Bound, CleanerLimits, Log, LogConfig, LogShared, Offset, SpareSegments};
+use dataplane::log::{Acknowledgement, Bound, CleanerLimits, Log, LogConfig, LogShared, Offset, SpareSegments};
 use dataplane::partition::Leadership;
 use libfuzzer_sys::fuzz_target;
 use millrace_tests::sim::{CrashKind, SimIo, SimOptions, Simulation};

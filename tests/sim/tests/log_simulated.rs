@@ -51,7 +51,7 @@ use std::rc::Rc;
 use control_api::ids::LeaderEpoch;
 use dataplane_base::io::Io;
 use dataplane_log::log::{
-    AppendError, Appended, Bound, Log, LogConfig, LogShared, Offset, SpareSegments,
+    Acknowledgement, AppendError, Appended, Bound, Log, LogConfig, LogShared, Offset, SpareSegments,
 };
 use dataplane_partition::partition::Leadership;
 use sim_io::sim::{SimIo, SimOptions, Simulation};

@@ -88,10 +88,6 @@ impl<I: Io> Stream<I> {
         &self.socket
     }
 
-    pub fn is_tls(&self) -> bool {
-        self.tls.is_some()
-    }
-
     /// Bytes of TLS records that this shard has passed to the socket; `None` without TLS.
     pub fn encrypted_bytes(&self) -> Option<u64> {
         self.tls.as_ref().map(|session| session.sent_bytes())

@@ -211,7 +211,7 @@ mod tests {
 
     fn response() -> Response {
         let encoded = Gather::of(vec![0; 100]);
-        let copy = Response::copy_of(&encoded, 0).now_or_never();
+        let copy = Response::copy_of(&encoded).now_or_never();
         copy.unwrap().unwrap()
     }
 

@@ -25,7 +25,7 @@ use super::monitor::{self, Finding};
 use crate::io::objects::StoreError;
 use crate::io::{Io, Slice};
 use crate::log::remote::reader::RemoteReader;
-use crate::log::{AppendError, Offset, filler_with_sequence, trim_filler};
+use crate::log::{Acknowledgement, AppendError, Offset, filler_with_sequence, trim_filler};
 use crate::messages::catalog::{BackupNames, Catalog, Piece};
 use crate::partition::Partition;
 use crate::partition::routes::PartitionKey;
