@@ -44,8 +44,10 @@ pub(crate) async fn answer(
 }
 
 fn describe_store(image: &MetadataImage) -> StoreState {
-    let mut store = StoreState::default();
-    store.snapshot = image.store_claims.current.sequence;
+    let mut store = StoreState {
+        snapshot: image.store_claims.current.sequence,
+        ..StoreState::default()
+    };
     for remote in image.replica_states.values().filter_map(|it| it.remote) {
         store.tiered_partitions += 1;
         store.tiered_bytes += remote.manifest.all.bytes;
@@ -66,14 +68,14 @@ fn change_log_levels(settings: &[LogLevel]) {
 
 fn describe(large: &LargeOwner<'_>) -> StateOwner {
     let usage = &large.usage;
-    let mut owner = StateOwner::default();
-    owner.kind = large.owner.kind().to_owned();
-    owner.name = large.owner.short_name().to_owned();
-    owner.bytes = usage.bytes() as u64;
-    owner.groups = usage.groups as u64;
-    owner.offsets = usage.offsets as u64;
-    owner.share_partitions = usage.share_partitions as u64;
-    owner.transactional_ids = (usage.transactional_ids + usage.packed_ids) as u64;
-    owner.reached_limit = large.reached.map(|limit| limit.name.to_owned());
-    owner
+    StateOwner {
+        kind: large.owner.kind().to_owned(),
+        name: large.owner.short_name().to_owned(),
+        bytes: usage.bytes() as u64,
+        groups: usage.groups as u64,
+        offsets: usage.offsets as u64,
+        share_partitions: usage.share_partitions as u64,
+        transactional_ids: (usage.transactional_ids + usage.packed_ids) as u64,
+        reached_limit: large.reached.map(|limit| limit.name.to_owned()),
+    }
 }

@@ -129,8 +129,10 @@ pub(super) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("cannot handle SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot handle SIGINT")?;
     process_support::scrapers::set_partition_metrics(args.monitoring.partition_metrics);
-    let mut options = NodeOptions::default();
-    options.metrics_series_max = args.metrics_series_max;
+    let mut options = NodeOptions {
+        metrics_series_max: args.metrics_series_max,
+        ..NodeOptions::default()
+    };
     if crate::dev::is_new_cluster(&args.data) {
         options.formation = Formation::AtOnce;
     } else if args.auto_init {

@@ -109,12 +109,13 @@ impl PartitionCounts {
                 let adding = adding.copied().unwrap_or_default();
                 let original =
                     Vec::from_iter(partition.replicas.iter().filter(|id| !adding.contains(id)));
-                let mut replication = Replication::default();
-                replication.has_leader = partition.leader.is_some();
-                replication.replicas = partition.replicas.len();
-                replication.in_sync = partition.isr.len();
-                replication.adding = adding.len();
-                replication.min_isr = min_isr.unwrap_or(1);
+                let mut replication = Replication {
+                    has_leader: partition.leader.is_some(),
+                    replicas: partition.replicas.len(),
+                    in_sync: partition.isr.len(),
+                    adding: adding.len(),
+                    min_isr: min_isr.unwrap_or(1),
+                };
                 // The rule of `min_isr_cap`.
                 if original.iter().all(|id| partition.isr.contains(id)) {
                     replication.min_isr = replication.min_isr.min(original.len());

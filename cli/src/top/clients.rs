@@ -79,10 +79,12 @@ mod tests {
     use super::*;
 
     fn connection(id: u64, age_ms: u64, requests: u64) -> Connection {
-        let mut info = ConnectionInfo::default();
-        info.id = id;
-        info.age_ms = age_ms;
-        info.requests = requests;
+        let info = ConnectionInfo {
+            id,
+            age_ms,
+            requests,
+            ..ConnectionInfo::default()
+        };
         Connection { broker: 1, info }
     }
 

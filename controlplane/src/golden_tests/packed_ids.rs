@@ -67,23 +67,27 @@ fn log_levels() -> Vec<LogLevel> {
 }
 
 pub(super) fn inspected() -> Vec<Inspected> {
-    let mut disk = DiskState::default();
-    disk.available_bytes = 1;
-    disk.reserve_bytes = 2;
-    disk.is_full = true;
-    let mut owner = StateOwner::default();
-    owner.kind = "principal".to_owned();
-    owner.name = "User:alice".to_owned();
-    owner.bytes = 1;
-    owner.groups = 2;
-    owner.offsets = 3;
-    owner.share_partitions = 4;
-    owner.transactional_ids = 5;
-    owner.reached_limit = Some("groups".to_owned());
-    let mut store = StoreState::default();
-    store.snapshot = 7;
-    store.tiered_partitions = 8;
-    store.tiered_bytes = 9;
+    let disk = DiskState {
+        available_bytes: 1,
+        reserve_bytes: 2,
+        is_full: true,
+        ..DiskState::default()
+    };
+    let owner = StateOwner {
+        kind: "principal".to_owned(),
+        name: "User:alice".to_owned(),
+        bytes: 1,
+        groups: 2,
+        offsets: 3,
+        share_partitions: 4,
+        transactional_ids: 5,
+        reached_limit: Some("groups".to_owned()),
+    };
+    let store = StoreState {
+        snapshot: 7,
+        tiered_partitions: 8,
+        tiered_bytes: 9,
+    };
     vec![
         Inspected::Disk(disk),
         Inspected::Owners(vec![owner]),

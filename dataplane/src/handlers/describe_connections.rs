@@ -99,21 +99,21 @@ async fn page(
 fn describe(activity: &Activity, now: Instant) -> ConnectionInfo {
     let text = |name: &Name| name.get().map(str::to_owned);
     let ms_since = |then| now.nanos_since(then) / 1_000_000;
-    let mut info = ConnectionInfo::default();
-    info.id = activity.id;
-    info.address = activity.address.to_string();
-    info.listener = activity.listener.to_string();
-    info.principal = text(&activity.principal);
-    info.client_id = text(&activity.client_id);
-    info.software_name = text(&activity.software_name);
-    info.software_version = text(&activity.software_version);
-    info.age_ms = ms_since(activity.opened);
-    info.idle_ms = ms_since(activity.last_request());
-    info.requests = activity.requests.get();
-    info.received_bytes = activity.received_bytes.get();
-    info.sent_bytes = activity.sent_bytes.get();
-    info.throttled_ms = activity.throttled_ms.get();
-    info.errors = activity.errors.get();
-    info.last_error = activity.last_error();
-    info
+    ConnectionInfo {
+        id: activity.id,
+        address: activity.address.to_string(),
+        listener: activity.listener.to_string(),
+        principal: text(&activity.principal),
+        client_id: text(&activity.client_id),
+        software_name: text(&activity.software_name),
+        software_version: text(&activity.software_version),
+        age_ms: ms_since(activity.opened),
+        idle_ms: ms_since(activity.last_request()),
+        requests: activity.requests.get(),
+        received_bytes: activity.received_bytes.get(),
+        sent_bytes: activity.sent_bytes.get(),
+        throttled_ms: activity.throttled_ms.get(),
+        errors: activity.errors.get(),
+        last_error: activity.last_error(),
+    }
 }

@@ -311,14 +311,8 @@ mod tests {
         queue.complete(second.number, BrokerResponse::Failed(3));
         assert!(!first.call.is_ready());
         queue.complete(first.number, BrokerResponse::Failed(1));
-        assert_eq!(
-            first.call.take(),
-            Some(Ok(BrokerResponse::Failed(1).into()))
-        );
-        assert_eq!(
-            second.call.take(),
-            Some(Ok(BrokerResponse::Failed(2).into()))
-        );
+        assert_eq!(first.call.take(), Some(Ok(BrokerResponse::Failed(1))));
+        assert_eq!(second.call.take(), Some(Ok(BrokerResponse::Failed(2))));
     }
 
     #[test]
