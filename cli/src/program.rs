@@ -82,6 +82,7 @@ enum Command {
 }
 
 pub fn main() -> ExitCode {
+    crate::server_args::read_later_level();
     // The profile supplies required flags, so the first pass must accept a command line that lacks them.
     let lenient = Cli::command().ignore_errors(true).try_get_matches();
     let sources = match lenient.map_or_else(|_| Ok(Sources::default()), |it| Sources::read(&it)) {

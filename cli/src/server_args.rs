@@ -70,10 +70,7 @@ impl Warnings {
 impl Server {
     /// Parses the process's arguments. On an error, or after printing help, returns the exit status.
     pub(crate) fn parse<T: Parser>(self) -> Result<(T, Warnings), ExitCode> {
-        // Adds a feature level in a form that no other program reads, so that tests can try an upgrade.
-        if std::env::var_os("MILLRACE_TRY_LATER_LEVEL").is_some() {
-            control_api::level::try_later_level(true);
-        }
+        read_later_level();
         let command = T::command();
         let mut arguments = attach_booleans(std::env::args_os(), &command);
         let mut warnings = variables::unknown();
@@ -266,4 +263,11 @@ fn attach_booleans(given: impl Iterator<Item = OsString>, command: &Command) -> 
         }
     }
     arguments
+}
+
+/// Adds a feature level in a form that no other program reads, so that tests can try an upgrade.
+pub(crate) fn read_later_level() {
+    if std::env::var_os("MILLRACE_TRY_LATER_LEVEL").is_some() {
+        control_api::level::try_later_level(true);
+    }
 }

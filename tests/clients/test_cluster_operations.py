@@ -180,6 +180,7 @@ def test_reassign_waits_for_a_replica_that_is_behind_and_names_it(cluster, topic
     with stopped(cluster, 3):
         assert f"{topic}-0 (broker 3, offline)" in operate(cluster, *command, "--wait-seconds", 1, succeeds=False)
         waiting = subprocess.Popen(operator_command(cluster, *command), stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
+        assert b"using cluster" in waiting.stderr.readline()
         assert b"waiting for 1 replicas" in waiting.stderr.readline()
     waiting.communicate(timeout=60)
     assert waiting.returncode == 0
@@ -190,7 +191,7 @@ def test_reassign_counts_a_partition_that_is_already_moving_once(cluster, topic)
     with stopped(cluster, 3):
         assert reassign(cluster, topic, [3]) == 0
         done = run_operator(cluster, "reassign", topic, "--brokers", "1")
-    assert done.returncode == 0 and done.stderr.startswith(b"0 of 1 partitions moved"), done
+    assert done.returncode == 0 and done.stderr.splitlines()[1].startswith(b"0 of 1 partitions moved"), done
 
 
 def test_reassign_gives_an_added_broker_its_share(cluster, topic):
@@ -333,7 +334,7 @@ def test_lag_counts_neither_deleted_records_nor_negative_offsets(cluster, topic)
     commit(cluster, topic, topic, [2, -1])
     assert delete_records(cluster, topic, [7], timeout_ms=10_000) == [(0, 7)]
     rows = millrace_command.result("group", "describe", topic, "--bootstrap", cluster.bootstrap)["partitions"]
-    assert [(row["committed"], row["lag"]) for row in rows] == [(2, 3), (None, None)]
+    assert [(row["committed"], row["lag"]) for row in rows] == [(2, 3)], "a negative offset is no position"
     line = f'kafka_consumergroup_lag_sum{{consumergroup="{topic}",topic="{topic}"}} 3\n'
     wait_until(lambda: line in cluster.http("controller", 1, "/metrics"), "the lag metric", seconds=20)
 

@@ -180,7 +180,7 @@ def test_a_dead_broker_is_seen_in_the_metrics_and_is_not_elected(cluster, topic)
 def test_a_broker_is_emptied_and_its_disk_too(cluster, topic, admin):
     cluster.ignore_disk_use()
     impossible = operate(cluster, "brokers", "drain", 1, succeeds=False)
-    assert "too few other brokers" in impossible and len(impossible.splitlines()) == 1
+    assert "too few other brokers" in impossible and len(impossible.splitlines()) == 2, "the cluster, and the error"
     for name in admin.list_topics():
         admin.delete_topics([name])
     create(cluster, topic, [[1, 2], [2, 1], [3, 1], [2, 3]])

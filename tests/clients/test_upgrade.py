@@ -95,7 +95,8 @@ def levels(cluster):
 
 def check_refused(cluster, *words):
     done = features(cluster, "--raise", str(NEXT))
-    assert done.returncode != 0 and len(done.stderr.splitlines()) == 1, done
+    # The first line names the cluster.
+    assert done.returncode != 0 and len(done.stderr.splitlines()) == 2, done
     for word in words:
         assert word in done.stderr, done.stderr
 

@@ -78,6 +78,7 @@ const IMPORT_RULES: [ImportRule; 7] = [
             "dataplane/src/broker/check.rs",
             "dataplane/src/broker/config.rs",
             "dataplane/src/broker/kept_tails.rs",
+            "dataplane/src/broker/memory_watch.rs",
             "dataplane/src/broker/mod.rs",
             "dataplane/src/broker/tail_size.rs",
             "bench/src/limits/",

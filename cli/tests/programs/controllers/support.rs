@@ -143,7 +143,13 @@ impl Cluster {
         let text = |bytes| String::from_utf8(bytes).unwrap();
         match output.status.success() {
             true => Ok(text(output.stdout)),
-            false => Err(text(output.stderr)),
+            false => {
+                let errors = text(output.stderr);
+                let lines = errors.split_inclusive('\n');
+                Err(lines
+                    .skip_while(|it| it.contains("using cluster"))
+                    .collect())
+            }
         }
     }
 
