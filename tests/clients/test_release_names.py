@@ -1,4 +1,4 @@
-"""Every subcommand, flag, variable, TOML key, JSON field and metric name that a release had still exists, unless its removal was announced."""
+"""Every subcommand, flag, variable, TOML key, JSON field and metric name of a release still exists, or its removal was announced."""
 
 import contextlib
 import re
