@@ -170,11 +170,11 @@ fn every_version_of_everything_is_still_read() {
             vec![backup::command()],
             mirror::commands(),
             vec![safe_defaults::command()],
+            partial_failures::commands(),
         ]
         .concat(),
         &mut known,
     );
-    check("meta-command", partial_failures::commands(), &mut known);
     let commands = [
         offsets_commands(),
         vec![
@@ -182,9 +182,9 @@ fn every_version_of_everything_is_still_read() {
             share::command(),
             mirror::offsets_command(),
         ],
+        packed_ids::prunings(),
     ];
     check("offsets-command", commands.concat(), &mut known);
-    check("offsets-command", packed_ids::prunings(), &mut known);
     check("inspection", packed_ids::inspections(), &mut known);
     check("inspected", packed_ids::inspected(), &mut known);
     check("state", vec![replica_health::state()], &mut known);
