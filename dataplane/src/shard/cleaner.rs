@@ -149,6 +149,7 @@ impl<I: Io> Cleaner<I> {
         let (mut max_ratio, mut waiting, mut has_rolled) = (0.0f64, 0, false);
         for (key, partition) in self.compacted() {
             partition.compaction().review_tombstone_floor();
+            partition.log().cleaner().correct_pass_times();
             has_rolled |= partition.log().cleaner().roll_for_cleaning();
             let need = partition.log().cleaner().cleaning_need();
             max_ratio = max_ratio.max(need.dirty_ratio);

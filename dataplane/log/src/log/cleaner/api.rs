@@ -41,6 +41,16 @@ impl<'a, I: Io> Cleaner<'a, I> {
         self.status.hold_tombstones()
     }
 
+    /// While a server is silent, one wrong clock can be the cluster's later bound. A pass that was
+    /// stamped with it would keep its tombstones, and those of all later passes, until that time.
+    pub fn correct_pass_times(&self) {
+        let clock = self.state.io.clock();
+        if clock.is_from_cluster {
+            let mut state = self.status.state.borrow_mut();
+            state.limit_pass_times(clock.latest_ms);
+        }
+    }
+
     pub fn cleaning_need(&self) -> CleaningNeed {
         let config = self.log.config().compaction;
         config.map_or_else(CleaningNeed::default, |it| Plan::of(self.log, it).need)

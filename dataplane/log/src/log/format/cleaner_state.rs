@@ -70,6 +70,13 @@ impl CleanerState {
         }
     }
 
+    /// No pass has ended after `now_ms`.
+    pub(crate) fn limit_pass_times(&mut self, now_ms: i64) {
+        for (_, ms) in &mut self.passes {
+            *ms = now_ms.min(*ms);
+        }
+    }
+
     /// The log has lost everything from `end` on, and will get it again.
     pub(crate) fn truncate(&mut self, end: Offset) {
         self.cleaned = self.cleaned.min(end);
@@ -138,6 +145,16 @@ mod tests {
         let stored = golden("log-cleaner.1", || state.encode());
         assert_eq!(state.encode(), stored);
         assert_eq!(CleanerState::decode(&stored), Ok(state));
+    }
+
+    #[test]
+    fn a_pass_with_a_time_in_the_future_expires_from_its_correction_on() {
+        let mut state = CleanerState::default();
+        state.record_pass(Offset(10), 1_000, 5_000);
+        state.record_pass(Offset(20), 1_000_000_000, 5_000);
+        state.limit_pass_times(3_000);
+        let ends = [5_999, 6_000, 7_999, 8_000].map(|ms| state.expired_end(ms, 5_000).0);
+        assert_eq!(ends, [0, 10, 10, 20]);
     }
 
     #[test]
