@@ -69,7 +69,7 @@ fn follow_memory_pressure<I: Io>(clients: &Clients<I>) {
     let shard = &clients.shard;
     let producer_bytes_max = pressure::reduced(shard.budgets.producers);
     shard.log_shared.producers.set_bytes_max(producer_bytes_max);
-    if shard.id.0 == 0 && pressure::is_high() {
+    if shard.id.0 == 0 && pressure::take_was_high() {
         let text = "it has reduced its budgets; raise --memory";
         (clients.refusals).report(shard, FailureKind::MemoryPressure, text);
     }

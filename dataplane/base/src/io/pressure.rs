@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub(super) const REDUCTION: usize = 4;
 
 static IS_HIGH: AtomicBool = AtomicBool::new(false);
+static WAS_HIGH: AtomicBool = AtomicBool::new(false);
 
 #[inline]
 pub fn is_high() -> bool {
@@ -18,6 +19,12 @@ pub fn is_high() -> bool {
 
 pub fn set_high(is_high: bool) {
     IS_HIGH.store(is_high, Ordering::Relaxed);
+    WAS_HIGH.fetch_or(is_high, Ordering::Relaxed);
+}
+
+/// Whether the pressure was high at any moment since the last call. It has one caller.
+pub fn take_was_high() -> bool {
+    WAS_HIGH.swap(is_high(), Ordering::Relaxed)
 }
 
 /// What a budget allows at the moment.
