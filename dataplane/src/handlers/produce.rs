@@ -1,4 +1,4 @@
-//! Produce: checks each batch where it lies (`batch_admission.rs`), appends it, and answers once it is as safe as the client asked.
+//! Produce: checks each batch where it lies (`admission/checks.rs`), appends it, and answers once it is as safe as the client asked.
 //!
 //! [`begin`] runs in the connection's reader and appends; [`PendingProduce::settle`] runs in its writer and waits. Batches for
 //! the partitions of another shard are checked here and go there together, by pointer (`produce/remote.rs`).
@@ -26,14 +26,15 @@ use crate::connection::frame_memory::SharedRecords;
 use crate::io::{Instant, Io};
 use crate::limits::{PRODUCE_BATCH_BYTES_MIN, PRODUCE_BYTES_PER_TURN_MAX};
 use crate::partition::Partition;
-use crate::partition::append::{AppendState, ProduceOutcome, Refused, append};
+use crate::partition::append::{AppendState, ProduceOutcome, append};
 use crate::partition::batch_admission::{
-    Admitted, Author, NotAdmitted, Prepared, SlowStep, admit, check_writable,
+    Admitted, Author, LeaderChange, TailBuffer, Verdict, check_batch, check_lease, check_writable,
+    find_leader,
 };
 use crate::partition::foreign_appends::ForeignBatch;
-use crate::partition::lease::LeaseState;
 use crate::partition::partitions::Partitions;
 use crate::partition::routes::{PartitionKey, Place, ShardId, TopicRoute};
+use crate::partition::slow_steps::{Prepared, SlowStep};
 use crate::request::access::Access;
 use crate::request::context::Versions;
 use crate::shard::Shard;
@@ -201,9 +202,11 @@ fn begin_batches<I: Io>(
         Some(error) => Err(error),
         None => find_topic(&shard.partitions, access, version, topic),
     };
-    let lease = &shard.partitions.lease;
-    let lease_state = lease.state(now);
+    let lease_state = shard.partitions.lease.state(now);
     let acks = lease_state.required_acks(acks);
+    let lease = |route: Option<&TopicRoute<I>>, partition| {
+        check_lease(&shard.partitions, route, partition, acks, lease_state, now)
+    };
     let mut turn = Turn::default();
     let mut prepared = pending
         .prepared
@@ -222,16 +225,8 @@ fn begin_batches<I: Io>(
                         | ErrorCode::TransactionalIdAuthorizationFailed
                         | ErrorCode::InvalidProducerIdMapping),
                     ) => PendingState::refused(*error),
-                    _ if lease_state != LeaseState::Held
-                        && !lease.allows_replicated(
-                            route.as_deref().is_ok_and(|it| {
-                                shard.partitions.min_isr.is_replicated(it, partition.index)
-                            }),
-                            acks,
-                            now,
-                        ) =>
-                    {
-                        PendingState::refused(ErrorCode::NotLeaderOrFollower)
+                    _ if let Err(error) = lease(route.as_deref().ok(), partition.index) => {
+                        PendingState::refused(error)
                     }
                     Err(error) => {
                         pending.note_early(&shard.partitions.early, partition.index, now);
@@ -384,23 +379,12 @@ fn begin_partition<I: Io>(
         topic: route.id,
         partition: data.index,
     };
-    if shard.partitions.move_gate.is_closed_for(key) {
-        return Err(Blocked::Move);
-    }
-    let place = match route.leader(data.index) {
+    let may_wait = || !has_waited_for_epoch && shard.io.now() < shard.new_epochs.produce_deadline();
+    let place = match find_leader(&shard.partitions, route, key, may_wait) {
         Ok(place) => place,
-        Err(_)
-            if !has_waited_for_epoch
-                && route.is_pending(data.index)
-                && shard.io.now() < shard.new_epochs.produce_deadline() =>
-        {
-            return Err(Blocked::Election(key));
-        }
-        Err(error) => {
-            let early = &shard.partitions.early;
-            early.refused(route.id, data.index, shard.io.now());
-            return refused(error);
-        }
+        Err(Verdict::Refuse(error)) => return refused(error),
+        Err(Verdict::Wait(LeaderChange::Move)) => return Err(Blocked::Move),
+        Err(Verdict::Wait(LeaderChange::Election)) => return Err(Blocked::Election(key)),
     };
     let Some(records) = data.records else {
         return refused(ErrorCode::InvalidRecord);
@@ -413,9 +397,9 @@ fn begin_partition<I: Io>(
     }
     let Admitted {
         batch,
-        mut verdict,
+        mut validated,
         recompressed,
-    } = match admit(
+    } = match check_batch(
         &shard.partitions,
         route,
         data.index,
@@ -424,13 +408,13 @@ fn begin_partition<I: Io>(
         prepared,
     ) {
         Ok(admitted) => admitted,
-        Err(NotAdmitted::Refused(error)) if acks != 0 && has_log_start(error, &records) => {
+        Err(Verdict::Refuse(error)) if acks != 0 && has_log_start(error, &records) => {
             return Ok(refuse_with_log_start(shard, place, key, error, remote));
         }
-        Err(NotAdmitted::Refused(error)) => return refused(error),
-        Err(NotAdmitted::Needs(step)) => return Err(defer(shard, frame, &records, step)),
+        Err(Verdict::Refuse(error)) => return refused(error),
+        Err(Verdict::Wait(step)) => return Err(defer(shard, frame, &records, step)),
     };
-    verdict.may_wait = true;
+    validated.may_wait = true;
     if batch.header.attributes.is_transactional() {
         let ticket = match admission {
             Some(admission) if batch.header.producer_id >= 0 => admission.ticket(key),
@@ -441,22 +425,29 @@ fn begin_partition<I: Io>(
             }
         };
         match ticket {
-            Ok(ticket) => verdict.ticket = ticket,
+            Ok(ticket) => validated.ticket = ticket,
             // The partition still acknowledges a batch that it has already.
-            Err(error) => verdict.refusal = verdict.refusal.or(Some(error)),
+            Err(error) => validated.refusal = validated.refusal.or(Some(error)),
         }
     }
     match place {
         Place::Here(partition) => {
-            match append(route, &partition, &batch, verdict, acks, &shard.partitions) {
+            match append(
+                route,
+                &partition,
+                &batch,
+                validated,
+                acks,
+                &shard.partitions,
+            ) {
                 Ok(appended) => {
                     traffic.add(shard.id, records.len());
                     let state =
                         AppendState::of(route, partition, appended, acks, &shard.partitions);
                     Ok(PendingState::Here(state))
                 }
-                Err(Refused::Busy) => Err(Blocked::Tail(partition, records.len())),
-                Err(Refused::Code(error)) => {
+                Err(Verdict::Wait(TailBuffer)) => Err(Blocked::Tail(partition, records.len())),
+                Err(Verdict::Refuse(error)) => {
                     let outcome = ProduceOutcome::not_appended(error, &partition, &batch);
                     Ok(PendingState::Here(AppendState::Done(outcome)))
                 }
@@ -477,7 +468,7 @@ fn begin_partition<I: Io>(
             let batch = ForeignBatch {
                 key,
                 records,
-                verdict,
+                validated,
             };
             Ok(PendingState::OnOtherShard(remote.add(other, batch)))
         }

@@ -6,9 +6,10 @@ use super::question::Question;
 use crate::connection::frame_memory::SharedRecords;
 use crate::io::{Buffer, Io, Slice};
 use crate::messages::broker::{BrokerRequest, BrokerResponse};
-use crate::partition::batch_admission::{self, Author, NotAdmitted, Prepared};
+use crate::partition::batch_admission::{Author, Verdict, check_batch, check_writable};
 use crate::partition::foreign_appends::{ForeignBatch, ForeignRequest};
 use crate::partition::routes::{PartitionKey, Place, ShardId};
+use crate::partition::slow_steps::Prepared;
 use crate::partition::{Isolation, OffsetQuery};
 use crate::task::select;
 use control_api::calls::MetadataIndex;
@@ -110,8 +111,8 @@ async fn admit<I: Io>(
     loop {
         let route = partitions.topic_with_id(key.topic);
         let route = route.ok_or(ErrorCode::UnknownTopicId)?;
-        batch_admission::check_writable(&route, author)?;
-        match batch_admission::admit(
+        check_writable(&route, author)?;
+        match check_batch(
             partitions,
             &route,
             key.partition,
@@ -124,11 +125,11 @@ async fn admit<I: Io>(
                 return Ok(ForeignBatch {
                     key,
                     records: compressed.map_or_else(|| share(whole.clone()), |it| it.share()),
-                    verdict: admitted.verdict,
+                    validated: admitted.validated,
                 });
             }
-            Err(NotAdmitted::Refused(error)) => return Err(error),
-            Err(NotAdmitted::Needs(step)) => {
+            Err(Verdict::Refuse(error)) => return Err(error),
+            Err(Verdict::Wait(step)) => {
                 let payload = share(buffer.slice(BATCH_HEADER_BYTES..buffer.len()));
                 Box::pin(step.run(partitions, &shard.frame_memory, payload, &mut prepared)).await;
             }

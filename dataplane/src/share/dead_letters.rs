@@ -8,7 +8,8 @@ use super::partition::SharePartition;
 use super::store::Store;
 use crate::io::{Instant, Io};
 use crate::log::gate::Gate;
-use crate::partition::batch_admission::{self, Author};
+use crate::partition::batch_admission::{Author, check_writable};
+use crate::partition::batch_checks::{batch_bytes_max, batch_fill_bytes};
 use crate::shard::reconcile::configs_of_broker;
 use crate::shard::{Shard, internal_client};
 use crate::task::log_limit::LogLimit;
@@ -271,19 +272,19 @@ fn find_target<I: Io>(
     {
         return Err(format!("topic {topic} lacks {ENABLE_KEY}=true"));
     }
-    batch_admission::check_writable(&route, Author::Client).map_err(|error| match error {
+    check_writable(&route, Author::Client).map_err(|error| match error {
         ErrorCode::PolicyViolation => format!("topic {topic} is a read-only mirror"),
         other => format!("topic {topic} is not writable: {other}"),
     })?;
     let number = source as u32 % route.record.partitions.len().max(1) as u32;
     let partition = (route.id, number);
-    let bytes_max = batch_admission::batch_bytes_max(&route.config)
-        .min(internal_client::batch_bytes_max(shard, partition));
+    let bytes_max =
+        batch_bytes_max(&route.config).min(internal_client::batch_bytes_max(shard, partition));
     Ok(Target {
         partition,
         limits: Limits {
             bytes_max,
-            fill_bytes: batch_admission::batch_fill_bytes(&route.config).min(bytes_max),
+            fill_bytes: batch_fill_bytes(&route.config).min(bytes_max),
             needs_keys: route.config.compaction.is_some(),
         },
         copies_records: config.copies_record,

@@ -1,15 +1,15 @@
 //! Appends a batch that was checked, and says what its producer is told of it once it is as safe as asked.
 
 use crate::io::{Instant, Io};
-use crate::log::{Acknowledgement, AppendError, Appended, Level, WaitError};
+use crate::log::{Acknowledgement, Appended, Level, WaitError};
 use crate::partition::Partition;
-use crate::partition::batch_checks::Verdict;
-use crate::partition::errors;
-use crate::partition::interruption::Gap;
+use crate::partition::batch_admission::{
+    History, TailBuffer, Verdict, check_history, judge_append_error,
+};
+use crate::partition::batch_checks::Validated;
 use crate::partition::lease::LeaseState;
 use crate::partition::partitions::Partitions;
 use crate::partition::routes::TopicRoute;
-use crate::partition::transactional_append;
 use std::rc::Rc;
 use wire::{Batch, ErrorCode};
 
@@ -96,51 +96,23 @@ impl ProduceOutcome {
     }
 }
 
-/// Why a batch was not appended.
-pub enum Refused {
-    /// No tail buffer is free; nothing was changed.
-    Busy,
-    Code(ErrorCode),
-}
-
 /// Appends a batch that was checked, unless it is refused and was never appended.
 pub fn append<I: Io>(
     route: &TopicRoute<I>,
     partition: &Partition<I>,
     batch: &Batch<'_>,
-    verdict: Verdict,
+    validated: Validated,
     acks: i16,
     partitions: &Partitions<I>,
-) -> Result<Appended, Refused> {
-    if partition.verification().defers_appends() {
-        return Err(Refused::Code(ErrorCode::NotEnoughReplicas));
-    }
-    // A corrupt range hides its batches from the check for duplicates.
-    if batch.header.producer_id >= 0 && partition.log.truncation().needs_rescan() {
-        let refusal = ErrorCode::KafkaStorageError;
-        partition.interruption.over(refusal, partitions.io.now());
-        return Err(Refused::Code(refusal));
+) -> Result<Appended, Verdict<TailBuffer>> {
+    let history = check_history(partitions, route, partition, batch, validated)?;
+    if let History::Duplicate(known) = history {
+        return check_duplicate(known);
     }
     let is_transactional = batch.header.attributes.is_transactional();
-    if is_transactional {
-        if let Some(known) =
-            transactional_append::redeem(route, partition, batch, verdict, partitions)?
-        {
-            return check_duplicate(known);
-        }
-    } else if let Some(refusal) = verdict.refusal {
-        let known = partition.appended_before(batch);
-        return known
-            .filter(|it| !it.forgotten)
-            .ok_or(Refused::Code(refusal));
-    }
-    let is_unknown = batch.header.base_sequence > 0 && partition.log.appender().is_unchecked(batch);
-    if is_unknown && let Some(refusal) = partitions.expects_earlier(route, partition, batch) {
-        return Err(Refused::Code(refusal));
-    }
     // A commit waits for its batches, and `write.caching` is a choice of low latency.
     let may_wait = partitions.linger.is_enabled()
-        && verdict.may_wait
+        && validated.may_wait
         && !partition.leadership.is_alone()
         && !is_transactional
         && !partition.write_caching();
@@ -150,25 +122,9 @@ pub fn append<I: Io>(
         _ => Acknowledgement::FromMemory,
     };
     let appended = partition.append(batch, acknowledgement);
-    let appended = appended.map_err(|error| match error {
-        AppendError::Busy => Refused::Busy,
-        AppendError::OutOfOrderSequence { expected, found } => {
-            let gap = Gap {
-                producer: batch.header.producer_id,
-                expected,
-                found,
-            };
-            let refusal = partitions.doubts_gap(route, partition, gap);
-            Refused::Code(refusal.unwrap_or(ErrorCode::OutOfOrderSequenceNumber))
-        }
-        AppendError::TooManyProducers => {
-            let refusal = errors::append_error_code(&error);
-            partition.interruption.over(refusal, partitions.io.now());
-            Refused::Code(refusal)
-        }
-        other => Refused::Code(errors::append_error_code(&other)),
-    })?;
-    if is_unknown {
+    let judge = |error| judge_append_error(partitions, route, partition, batch, error);
+    let appended = appended.map_err(judge)?;
+    if matches!(history, History::UnknownProducer) {
         (partition.interruption).forget_unknown(batch.header.producer_id);
     }
     if is_transactional {
@@ -188,9 +144,9 @@ pub fn append<I: Io>(
 /// Sequences from before the producer's last five batches do not prove a retry: sarama up to 1.46.2
 /// gives them to new records, and takes DUPLICATE_SEQUENCE_NUMBER for a success.
 #[inline]
-fn check_duplicate(appended: Appended) -> Result<Appended, Refused> {
+fn check_duplicate(appended: Appended) -> Result<Appended, Verdict<TailBuffer>> {
     match appended.forgotten {
-        true => Err(Refused::Code(ErrorCode::OutOfOrderSequenceNumber)),
+        true => Err(Verdict::Refuse(ErrorCode::OutOfOrderSequenceNumber)),
         false => Ok(appended),
     }
 }

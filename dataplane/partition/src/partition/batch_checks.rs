@@ -4,6 +4,7 @@
 use crate::io::ClockReading;
 use crate::log::limits::BATCH_BYTES_MAX;
 use crate::partition::bad_records::allowed_timestamps;
+use crate::partition::batch_admission::Verdict;
 use crate::partition::inspection::Inspector;
 use crate::partition::tickets::Ticket;
 use config_tables::topic_config::{TimestampType, TopicConfig};
@@ -11,7 +12,7 @@ use wire::{Batch, ErrorCode, NO_TIMESTAMP, RecordTimes, Records};
 
 /// What the checks found, apart from the batch itself: enough for the shard that appends it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Verdict {
+pub struct Validated {
     /// The largest timestamp of the records, whatever the header claims.
     pub max_timestamp: i64,
     /// A setting of the topic forbids the batch. One that was appended before, when it was allowed, is acknowledged again all the
@@ -23,18 +24,8 @@ pub struct Verdict {
     pub may_wait: bool,
 }
 
-/// Why there is no verdict.
-pub(crate) enum Unsettled {
-    Refused(ErrorCode),
-    /// Its records have to be looked at at length.
-    TakesLong,
-}
-
-impl From<ErrorCode> for Unsettled {
-    fn from(code: ErrorCode) -> Self {
-        Unsettled::Refused(code)
-    }
-}
+/// The batch's records are too large to decompress without yielding.
+pub(crate) struct TakesLong;
 
 /// Checks the one batch in `records`, which `batch` is, and gives it the time of its records. `times` keeps what was found out about
 /// those, so that a request which is begun again need not find it out again.
@@ -45,7 +36,7 @@ pub(crate) fn check(
     records: &Records<'_>,
     batch: &mut Batch<'_>,
     times: &mut Option<Result<RecordTimes, ErrorCode>>,
-) -> Result<Verdict, Unsettled> {
+) -> Result<Validated, Verdict<TakesLong>> {
     if batch.header.base_offset != 0 {
         return Err(ErrorCode::InvalidRecord.into());
     }
@@ -76,13 +67,24 @@ pub(crate) fn check(
     };
     match refusal {
         Some(code) if !may_be_repeated => Err(code.into()),
-        refusal => Ok(Verdict {
+        refusal => Ok(Validated {
             max_timestamp: batch.max_timestamp,
             refusal,
             ticket: Ticket::None,
             may_wait: false,
         }),
     }
+}
+
+/// The largest batch that the topic accepts.
+pub fn batch_bytes_max(config: &TopicConfig) -> usize {
+    (config.max_message_bytes as usize).min(config.segment_bytes as usize)
+}
+
+/// How far a writer may fill a batch. Compression can enlarge it a little.
+pub fn batch_fill_bytes(config: &TopicConfig) -> usize {
+    let bytes_max = batch_bytes_max(config);
+    bytes_max.saturating_sub(bytes_max / 64 + 64)
 }
 
 fn check_size(config: &TopicConfig, batch: &Batch<'_>) -> Result<(), ErrorCode> {
@@ -107,10 +109,10 @@ fn is_record_too_large(config: &TopicConfig, batch: &Batch<'_>, records: &Record
 fn look(
     inspector: &Inspector,
     batch: &Batch<'_>,
-) -> Result<Result<RecordTimes, ErrorCode>, Unsettled> {
+) -> Result<Result<RecordTimes, ErrorCode>, Verdict<TakesLong>> {
     match batch.validate() {
         Ok(Some(times)) => Ok(Ok(times)),
-        Ok(None) => inspector.at_once(batch).ok_or(Unsettled::TakesLong),
+        Ok(None) => inspector.at_once(batch).ok_or(Verdict::Wait(TakesLong)),
         Err(error) => Ok(Err(error.code())),
     }
 }
@@ -150,15 +152,15 @@ mod tests {
     const HOUR_MS: i64 = 3_600_000;
     const APPEND_TIME: BatchAttributes = BatchAttributes(8);
 
-    fn verdict(config: &TopicConfig, bytes: &[u8]) -> Result<Verdict, ErrorCode> {
+    fn validated(config: &TopicConfig, bytes: &[u8]) -> Result<Validated, ErrorCode> {
         let records = Records::from_slice(bytes);
         let mut batch = Batch::first(&records).map_err(|error| error.code())?;
         let inspector = Inspector::default();
         let clock = ClockReading::exact(NOW_MS);
         match check(&inspector, config, clock, &records, &mut batch, &mut None) {
-            Ok(verdict) => Ok(verdict),
-            Err(Unsettled::Refused(code)) => Err(code),
-            Err(Unsettled::TakesLong) => panic!("nothing here is long"),
+            Ok(validated) => Ok(validated),
+            Err(Verdict::Refuse(code)) => Err(code),
+            Err(Verdict::Wait(TakesLong)) => panic!("nothing here is long"),
         }
     }
 
@@ -178,8 +180,8 @@ mod tests {
         bytes
     }
 
-    fn accepted(max_timestamp: i64) -> Result<Verdict, ErrorCode> {
-        Ok(Verdict {
+    fn accepted(max_timestamp: i64) -> Result<Validated, ErrorCode> {
+        Ok(Validated {
             max_timestamp,
             refusal: None,
             ticket: Ticket::None,
@@ -203,10 +205,14 @@ mod tests {
                 &[NOW_MS, NOW_MS + 5, -1, NOW_MS - 9],
                 claimed,
             );
-            assert_eq!(verdict(&config, &bytes), accepted(NOW_MS + 5), "{claimed}");
+            assert_eq!(
+                validated(&config, &bytes),
+                accepted(NOW_MS + 5),
+                "{claimed}"
+            );
         }
         let bytes = batch(&mut BatchBuilder::new(-1), &[-1, -1], NOW_MS);
-        assert_eq!(verdict(&config, &bytes), accepted(-1));
+        assert_eq!(validated(&config, &bytes), accepted(-1));
     }
 
     #[test]
@@ -214,28 +220,31 @@ mod tests {
         let mut config = TopicConfig::default();
         let of = |times: &[i64]| batch(&mut BatchBuilder::new(NOW_MS), times, NOW_MS);
         let refused = Err(ErrorCode::InvalidTimestamp);
-        assert_eq!(verdict(&config, &of(&[NOW_MS, 0])), accepted(NOW_MS));
+        assert_eq!(validated(&config, &of(&[NOW_MS, 0])), accepted(NOW_MS));
         assert_eq!(
-            verdict(&config, &of(&[NOW_MS, NOW_MS + HOUR_MS])),
+            validated(&config, &of(&[NOW_MS, NOW_MS + HOUR_MS])),
             accepted(NOW_MS + HOUR_MS)
         );
         assert_eq!(
-            verdict(&config, &of(&[NOW_MS, NOW_MS + HOUR_MS + 1])),
+            validated(&config, &of(&[NOW_MS, NOW_MS + HOUR_MS + 1])),
             refused
         );
-        assert_eq!(verdict(&config, &of(&[-1, NOW_MS + HOUR_MS + 1])), refused);
+        assert_eq!(
+            validated(&config, &of(&[-1, NOW_MS + HOUR_MS + 1])),
+            refused
+        );
         config.message_timestamp_before_max_ms = HOUR_MS as u64;
         assert_eq!(
-            verdict(&config, &of(&[NOW_MS, -1, NOW_MS - HOUR_MS])),
+            validated(&config, &of(&[NOW_MS, -1, NOW_MS - HOUR_MS])),
             accepted(NOW_MS)
         );
         assert_eq!(
-            verdict(&config, &of(&[NOW_MS, NOW_MS - HOUR_MS - 1])),
+            validated(&config, &of(&[NOW_MS, NOW_MS - HOUR_MS - 1])),
             refused
         );
         // Where the leader sets the time, that of the records does not matter.
         config.message_timestamp_type = TimestampType::LogAppendTime;
-        assert!(verdict(&config, &of(&[0, NOW_MS + 100 * HOUR_MS])).is_ok());
+        assert!(validated(&config, &of(&[0, NOW_MS + 100 * HOUR_MS])).is_ok());
     }
 
     #[test]
@@ -249,11 +258,11 @@ mod tests {
             )
         };
         let refused = Err(ErrorCode::InvalidTimestamp);
-        assert_eq!(verdict(&config, &of(NOW_MS)), accepted(NOW_MS - 5));
-        assert_eq!(verdict(&config, &of(-1)), refused);
-        assert_eq!(verdict(&config, &of(NOW_MS + HOUR_MS + 1)), refused);
+        assert_eq!(validated(&config, &of(NOW_MS)), accepted(NOW_MS - 5));
+        assert_eq!(validated(&config, &of(-1)), refused);
+        assert_eq!(validated(&config, &of(NOW_MS + HOUR_MS + 1)), refused);
         config.message_timestamp_type = TimestampType::LogAppendTime;
-        assert_eq!(verdict(&config, &of(NOW_MS)), refused);
+        assert_eq!(validated(&config, &of(NOW_MS)), refused);
     }
 
     #[test]
@@ -266,20 +275,20 @@ mod tests {
         let mut builder = BatchBuilder::new(NOW_MS);
         builder.record(NOW_MS, None, Some(&value), &[]);
         assert_eq!(
-            verdict(&config, &builder.build()),
+            validated(&config, &builder.build()),
             Err(ErrorCode::MessageTooLarge)
         );
         builder.producer(1, 0, 0);
-        let refused = verdict(&config, &builder.build()).unwrap();
+        let refused = validated(&config, &builder.build()).unwrap();
         assert_eq!(refused.refusal, Some(ErrorCode::MessageTooLarge));
         let mut damaged = builder.build();
         damaged[100] ^= 1;
-        assert_eq!(verdict(&config, &damaged), Err(ErrorCode::CorruptMessage));
+        assert_eq!(validated(&config, &damaged), Err(ErrorCode::CorruptMessage));
         let small = TopicConfig {
             segment_bytes: 100,
             ..TopicConfig::default()
         };
-        let refused = verdict(&small, &builder.build()).unwrap();
+        let refused = validated(&small, &builder.build()).unwrap();
         assert_eq!(refused.refusal, Some(ErrorCode::RecordListTooLarge));
     }
 
@@ -290,12 +299,12 @@ mod tests {
         let config = TopicConfig::resolve(&policy.into(), &Default::default());
         let mut builder = BatchBuilder::new(NOW_MS);
         builder.record(NOW_MS, Some(b""), None, &[]);
-        assert_eq!(verdict(&config, &builder.build()), accepted(NOW_MS));
+        assert_eq!(validated(&config, &builder.build()), accepted(NOW_MS));
         builder.record(NOW_MS, None, Some(b"value"), &[]);
         let rejected = ErrorCode::InvalidRecord;
-        assert_eq!(verdict(&config, &builder.build()), Err(rejected));
+        assert_eq!(validated(&config, &builder.build()), Err(rejected));
         builder.producer(1, 0, 0);
-        let unless_duplicate = verdict(&config, &builder.build()).unwrap();
+        let unless_duplicate = validated(&config, &builder.build()).unwrap();
         assert_eq!(unless_duplicate.refusal, Some(rejected));
     }
 
@@ -311,11 +320,11 @@ mod tests {
             [&good[..], b"rest"].concat(),
             Vec::new(),
         ] {
-            assert_eq!(verdict(&config, &bytes), Err(ErrorCode::InvalidRecord));
+            assert_eq!(validated(&config, &bytes), Err(ErrorCode::InvalidRecord));
         }
         let transactional = sealed(good, 22, &[0x10]);
-        assert_eq!(verdict(&config, &transactional), accepted(NOW_MS));
+        assert_eq!(validated(&config, &transactional), accepted(NOW_MS));
         let control = sealed(transactional, 22, &[0x30]);
-        assert_eq!(verdict(&config, &control), Err(ErrorCode::InvalidRecord));
+        assert_eq!(validated(&config, &control), Err(ErrorCode::InvalidRecord));
     }
 }

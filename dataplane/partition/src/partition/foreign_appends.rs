@@ -6,9 +6,9 @@
 use crate::connection::frame_memory::SharedRecords;
 use crate::io::{Instant, Io};
 use crate::limits::FRAME_PIECES_MAX;
-use crate::partition::append::{AppendState, ProduceOutcome, Refused, append};
-use crate::partition::batch_checks::Verdict;
-use crate::partition::lease::LeaseState;
+use crate::partition::append::{AppendState, ProduceOutcome, append};
+use crate::partition::batch_admission::{TailBuffer, Verdict, check_lease};
+use crate::partition::batch_checks::Validated;
 use crate::partition::partitions::Partitions;
 use crate::partition::prefetch;
 use crate::partition::routes::{PartitionKey, Place};
@@ -31,7 +31,7 @@ pub struct ForeignRequest {
 pub struct ForeignBatch {
     pub key: PartitionKey,
     pub records: SharedRecords,
-    pub verdict: Verdict,
+    pub validated: Validated,
 }
 
 impl ForeignBatch {
@@ -40,7 +40,7 @@ impl ForeignBatch {
         ForeignBatch {
             key,
             records: SharedRecords::new(Vec::new(), None, None),
-            verdict: Verdict {
+            validated: Validated {
                 max_timestamp: wire::NO_TIMESTAMP,
                 refusal: Some(error),
                 ticket: Ticket::None,
@@ -201,17 +201,12 @@ impl<I: Io> ForeignAppends<I> {
         let found = partitions
             .topic_with_id(foreign.key.topic)
             .ok_or(ErrorCode::UnknownTopicOrPartition);
-        let (lease, now) = (&partitions.lease, partitions.io.now());
-        let lease_state = lease.state(now);
+        let now = partitions.io.now();
+        let lease_state = partitions.lease.state(now);
         let acks = lease_state.required_acks(acks);
-        let leased = lease_state == LeaseState::Held
-            || lease.allows_replicated(
-                found
-                    .as_deref()
-                    .is_ok_and(|it| partitions.min_isr.is_replicated(it, foreign.key.partition)),
-                acks,
-                now,
-            );
+        let number = foreign.key.partition;
+        let route = found.as_deref().ok();
+        let leased = check_lease(partitions, route, number, acks, lease_state, now).is_ok();
         let found = found.and_then(|route| match route.leader(foreign.key.partition)? {
             Place::Here(partition) if leased => Ok((route, partition)),
             Place::Here(_) | Place::There(_) => Err(ErrorCode::NotLeaderOrFollower),
@@ -224,7 +219,7 @@ impl<I: Io> ForeignAppends<I> {
                 return refused(error);
             }
         };
-        if let Some(error) = foreign.verdict.refusal
+        if let Some(error) = foreign.validated.refusal
             && foreign.records.slices().is_empty()
         {
             let outcome = ProduceOutcome::refused_with_log_start(error, &partition);
@@ -243,11 +238,11 @@ impl<I: Io> ForeignAppends<I> {
         let Some(mut batch) = batch else {
             return refused(ErrorCode::CorruptMessage);
         };
-        let verdict = foreign.verdict;
-        batch.max_timestamp = verdict.max_timestamp;
-        match append(&route, &partition, &batch, verdict, acks, partitions) {
-            Err(Refused::Busy) => None,
-            Err(Refused::Code(error)) => {
+        let validated = foreign.validated;
+        batch.max_timestamp = validated.max_timestamp;
+        match append(&route, &partition, &batch, validated, acks, partitions) {
+            Err(Verdict::Wait(TailBuffer)) => None,
+            Err(Verdict::Refuse(error)) => {
                 let outcome = ProduceOutcome::not_appended(error, &partition, &batch);
                 Some(AppendState::Done(outcome))
             }

@@ -48,6 +48,7 @@ pub mod scrub;
 pub mod shard_balance;
 pub mod shard_move;
 pub mod slow_replicas;
+pub mod slow_steps;
 pub mod successors;
 pub mod tickets;
 pub(crate) mod tiering;

@@ -10,7 +10,7 @@ use wire::ErrorCode;
 /// The retriable error for a batch whose transaction could not be checked. All clients retry it without refreshing their metadata.
 pub const UNVERIFIED: ErrorCode = ErrorCode::NotEnoughReplicas;
 
-/// Why a batch belongs to a transaction. The fields are bytes so that a ticket fits into the padding of a `Verdict`.
+/// Why a batch belongs to a transaction. The fields are bytes so that a ticket fits into the padding of a `Validated`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ticket {
     None,

@@ -1,8 +1,8 @@
 //! Checks a transactional batch and its ticket against the producer's state, in the step that appends it.
 
 use super::Partition;
-use super::append::Refused;
-use super::batch_checks::Verdict;
+use super::batch_admission::{TailBuffer, Verdict};
+use super::batch_checks::Validated;
 use super::interruption::Gap;
 use super::partitions::Partitions;
 use super::routes::TopicRoute;
@@ -11,7 +11,7 @@ use crate::io::Io;
 use crate::log::Appended;
 use wire::{Batch, ErrorCode};
 
-const _: () = assert!(size_of::<Verdict>() == 16, "every batch carries a verdict");
+const _: () = assert!(size_of::<Validated>() == 16, "every batch carries one");
 
 /// Runs right before a transactional batch is appended. `Some`: the batch is in the log already. `None`: append it.
 #[inline(never)]
@@ -19,15 +19,15 @@ pub(super) fn redeem<I: Io>(
     route: &TopicRoute<I>,
     partition: &Partition<I>,
     batch: &Batch<'_>,
-    verdict: Verdict,
+    validated: Validated,
     partitions: &Partitions<I>,
-) -> Result<Option<Appended>, Refused> {
+) -> Result<Option<Appended>, Verdict<TailBuffer>> {
     if !partition.leads() || partition.is_being_cut() {
-        return Err(Refused::Code(ErrorCode::NotLeaderOrFollower));
+        return Err(Verdict::Refuse(ErrorCode::NotLeaderOrFollower));
     }
     // As in Kafka, a duplicate is not acknowledged once its transaction has ended.
     let has_ended = matches!(
-        verdict.refusal,
+        validated.refusal,
         Some(ErrorCode::InvalidTxnState | ErrorCode::TransactionAbortable)
     );
     if !has_ended && let Some(known) = partition.appended_before(batch) {
@@ -39,14 +39,14 @@ pub(super) fn redeem<I: Io>(
         .producer_table()
         .transaction_of(header.producer_id);
     let deferred = &partition.deferred;
-    let checked = match verdict.refusal {
+    let checked = match validated.refusal {
         _ if (state.as_ref()).is_some_and(|it| header.producer_epoch < it.epoch) => {
             Err(ErrorCode::InvalidProducerEpoch)
         }
         Some(error) => Err(error),
         None => match deferred.refusal(header, partition.epoch(), now) {
             Some(error) => Err(error),
-            None => verdict.ticket.check(state.as_ref()),
+            None => validated.ticket.check(state.as_ref()),
         },
     };
     if let Err(error) = checked {
@@ -62,7 +62,7 @@ pub(super) fn redeem<I: Io>(
             partition.interruption.over(UNVERIFIED, now);
         }
         partitions.transaction_metrics.count_refusal(error);
-        return Err(Refused::Code(error));
+        return Err(Verdict::Refuse(error));
     }
     let is_unchecked = || {
         state.is_none_or(|it| {
@@ -70,7 +70,7 @@ pub(super) fn redeem<I: Io>(
         })
     };
     match state {
-        _ if matches!(verdict.ticket, Ticket::Added(_))
+        _ if matches!(validated.ticket, Ticket::Added(_))
             && header.base_sequence != 0
             && is_unchecked() =>
         {
@@ -81,7 +81,7 @@ pub(super) fn redeem<I: Io>(
             };
             let error = partitions.doubts_gap(route, partition, gap);
             let error = error.unwrap_or(ErrorCode::OutOfOrderSequenceNumber);
-            return Err(Refused::Code(error));
+            return Err(Verdict::Refuse(error));
         }
         // The coordinator admits a new epoch only after the markers that it owes, so no marker will come for this transaction.
         Some(state) if state.first_offset.is_some() && state.epoch < header.producer_epoch => {

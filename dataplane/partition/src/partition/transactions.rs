@@ -4,7 +4,7 @@
 //! acknowledged once that last marker is as safe as asked.
 
 use super::acks::Acks;
-use super::append::Refused;
+use super::batch_admission::{TailBuffer, Verdict};
 use super::leader::LeaderRole;
 use super::leadership::Leadership;
 use super::marker_flush::flush_markers;
@@ -94,7 +94,7 @@ impl<I: Io> Transactions<'_, I> {
         &self,
         producer_id: i64,
         state: &ProducerTransaction,
-    ) -> Result<Offset, Refused> {
+    ) -> Result<Offset, Verdict<TailBuffer>> {
         self.append_marker(Marker {
             producer: Producer {
                 id: producer_id,
@@ -106,9 +106,9 @@ impl<I: Io> Transactions<'_, I> {
     }
 
     /// Returns the offset behind the marker. Like a batch with `acks=all`, it needs `min.insync.replicas`.
-    fn append_marker(&self, marker: Marker) -> Result<Offset, Refused> {
+    fn append_marker(&self, marker: Marker) -> Result<Offset, Verdict<TailBuffer>> {
         if !self.leadership.has_enough_in_sync() {
-            return Err(Refused::Code(ErrorCode::NotEnoughReplicas));
+            return Err(Verdict::Refuse(ErrorCode::NotEnoughReplicas));
         }
         let Producer { id, epoch } = marker.producer;
         let content = TransactionMarker {
@@ -117,11 +117,11 @@ impl<I: Io> Transactions<'_, I> {
         };
         let bytes = marker::encode(id, epoch, content, self.io.wall_clock_ms());
         let batch = Batch::first(&Records::from_slice(&bytes));
-        let batch = batch.map_err(|error| Refused::Code(error.code()))?;
+        let batch = batch.map_err(|error| Verdict::Refuse(error.code()))?;
         let appended = self.partition.append(&batch, Acknowledgement::AfterFlush);
         let appended = appended.map_err(|error| match error {
-            AppendError::Busy => Refused::Busy,
-            other => Refused::Code(errors::append_error_code(&other)),
+            AppendError::Busy => Verdict::Wait(TailBuffer),
+            other => Verdict::Refuse(errors::append_error_code(&other)),
         })?;
         self.partition.deferred.forget(id);
         flush_markers(self.io, self.log, self.leadership);
@@ -234,7 +234,7 @@ pub async fn abort_open<I: Io>(
         |partition: &Partition<I>| match partition.log.producer_table().transaction_of(producer.id)
         {
             Some(state) if first_offset.is_none() && producer.epoch < state.epoch => {
-                Err(Refused::Code(ErrorCode::InvalidProducerEpoch))
+                Err(Verdict::Refuse(ErrorCode::InvalidProducerEpoch))
             }
             Some(state)
                 if (state.first_offset)
@@ -292,7 +292,7 @@ async fn write_and_wait<I: Io>(
     key: PartitionKey,
     safety: MarkerSafety,
     deadline: Instant,
-    write: impl Fn(&Partition<I>) -> Result<Offset, Refused>,
+    write: impl Fn(&Partition<I>) -> Result<Offset, Verdict<TailBuffer>>,
 ) -> Result<MarkerSafety, ErrorCode> {
     loop {
         if partitions.cut_gate.is_closed() {
@@ -308,8 +308,8 @@ async fn write_and_wait<I: Io>(
                     .await?;
                 return led_partition(partitions, key).map(|_| reached);
             }
-            Err(Refused::Code(error)) => return Err(error),
-            Err(Refused::Busy) => {
+            Err(Verdict::Refuse(error)) => return Err(error),
+            Err(Verdict::Wait(TailBuffer)) => {
                 let room = partition.room(marker::BATCH_BYTES);
                 let waited = select::until(&partitions.io, deadline, room).await;
                 waited.ok_or(ErrorCode::RequestTimedOut)?;
