@@ -35,7 +35,7 @@ use crate::io::{Instant, Io};
 use crate::log::Offset;
 use crate::log::remote::upload::{roll_if_overdue, upload_end};
 use crate::partition::Partition;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
 use crate::shard::reconcile::configs_of_broker;
 use crate::shard::slots::renew_slot;

@@ -12,9 +12,9 @@ use crate::log::limits::{BATCH_BYTES_MAX, CHUNKS_MAX, CHUNKS_MIN, JOURNAL_SLOTS_
 use crate::log::remote::tier::StoreAccess;
 use crate::log::{KeptMemory, LogShared, SpareSegments, SyncedSegments, spare};
 use crate::metrics::Metrics;
-use crate::partition::interruption::EarlyBatches;
-use crate::partition::lease::Lease;
-use crate::partition::routes::ShardId;
+use crate::partition::admission::interruption::EarlyBatches;
+use crate::partition::admission::lease::Lease;
+use crate::partition::placement::routes::ShardId;
 use crate::replica::failures::FailureHistory;
 use crate::replica::throttle::Throttles;
 use crate::security::{DEFAULT_LISTENER, Security};

@@ -5,7 +5,7 @@ use crate::control::LinkMetrics;
 use crate::io::Instant;
 use crate::limits::SCRAPERS_MAX;
 use crate::metrics::page;
-use crate::partition::lease::Lease;
+use crate::partition::admission::lease::Lease;
 use axum::Router;
 use axum::extract::{Extension, State};
 use axum::http::StatusCode;

@@ -40,7 +40,7 @@ use crate::log::limits::{JOURNAL_ACTIVE_LOGS_MIN, STAGED_MS_MAX};
 use crate::log::remote::tier::StoreAccess;
 use crate::metrics::Metrics;
 use crate::metrics::sends::SendReporter;
-use crate::partition::routes::ShardId;
+use crate::partition::placement::routes::ShardId;
 use crate::security::Listener;
 use crate::shard::mesh::Sender;
 use crate::shard::message::ControlMessage;

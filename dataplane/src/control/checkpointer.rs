@@ -8,7 +8,7 @@
 
 use super::door::{Door, Failure};
 use crate::log::gate::Gate;
-use crate::partition::routes::ShardId;
+use crate::partition::placement::routes::ShardId;
 use crate::task::event::Event;
 use control_api::calls::ReportDiskGeneration;
 use control_api::codec::{self, Format};

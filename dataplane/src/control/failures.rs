@@ -3,7 +3,7 @@
 //! They are told until they answer, and each registration is told of all of them anew. Pure, as the machine is that keeps it.
 
 use crate::io::Instant;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use control_api::ids::TopicId;
 use std::collections::BTreeSet;
 

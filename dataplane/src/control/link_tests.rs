@@ -3,7 +3,7 @@
 use super::super::tokio_door::{Controllers, TokioDoor};
 use super::*;
 use crate::io::ring::RingIo;
-use crate::partition::routes::ShardId;
+use crate::partition::placement::routes::ShardId;
 use crate::shard::mesh::inbox;
 use crate::shard::question::{ControlAnswer, OpenCalls};
 use crate::task::calls::CallId;

@@ -19,7 +19,7 @@ use super::failures::Failures;
 use super::rollback::{GuardedImage, WATCH_PAUSE_MS};
 use super::watchdog::Watchdog;
 use crate::io::Instant;
-use crate::partition::routes::{PartitionKey, ShardId};
+use crate::partition::placement::routes::{PartitionKey, ShardId};
 use crate::shard::message::{Metadata, Reached};
 use control_api::ids::{BrokerEpoch, BrokerId, Incarnation, Position, RegisteredBroker, TopicId};
 use control_api::image::MetadataImage;

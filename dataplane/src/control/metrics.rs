@@ -5,7 +5,7 @@
 use super::machine::View;
 use crate::io::Instant;
 use crate::limits::SHARD_SILENT_MS_MAX;
-use crate::partition::lease::Lease;
+use crate::partition::admission::lease::Lease;
 use prometheus::{Gauge, Histogram, HistogramOpts, IntCounter, IntGauge, Registry};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -5,7 +5,7 @@
 
 use crate::io::Instant;
 use crate::limits::SHARD_SILENT_MS_MAX;
-use crate::partition::routes::ShardId;
+use crate::partition::placement::routes::ShardId;
 
 #[derive(Clone)]
 pub(super) struct Watchdog(Vec<Watched>);

@@ -3,7 +3,7 @@
 //!
 //! FindCoordinator tells clients, and whatever is about a group checks that it is this broker.
 
-use crate::partition::routes::ShardId;
+use crate::partition::placement::routes::ShardId;
 use control_api::ids::BrokerId;
 use control_api::image::{BrokerRecord, MetadataImage, coordinator_shard};
 use wire::ErrorCode;

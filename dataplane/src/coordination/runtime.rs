@@ -9,7 +9,7 @@
 
 use super::ownership::home_of_shard;
 use crate::io::{Instant, Io};
-use crate::partition::routes::ShardId;
+use crate::partition::placement::routes::ShardId;
 use crate::shard::message::Metadata;
 use crate::shard::peers::Peers;
 use crate::task::event::Event;

@@ -27,7 +27,7 @@ use crate::messages::group::{
 };
 use crate::messages::roster::RosterAnswer;
 use crate::metrics::ShardMetrics;
-use crate::partition::routes::ShardId;
+use crate::partition::placement::routes::ShardId;
 use crate::shard::metadata_view::MetadataView;
 use crate::shard::peers::Peers;
 use crate::shard::reconcile::configs_of_broker;

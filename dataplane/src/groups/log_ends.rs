@@ -2,7 +2,7 @@
 
 use crate::io::Io;
 use crate::log::Offset;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::{Shard, log_sizes};
 use control_api::calls::ReportLogEnds;
 use control_api::groups::LogEnd;

@@ -9,7 +9,7 @@ mod writer;
 use self::writer::{WriteError, Writer};
 use crate::coordination::ownership::{check_coordinator, home_of};
 use crate::io::Io;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
 use config_tables::topic_config::OFFSETS_TOPIC;
 use control_api::calls::CreateTopics;

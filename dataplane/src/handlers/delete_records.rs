@@ -4,7 +4,7 @@ use super::audit;
 use super::commit_pipeline::CommitPipeline;
 use super::staleness::Staleness;
 use crate::io::{Gather, Instant, Io};
-use crate::partition::routes::{PartitionKey, Place, TopicRoute};
+use crate::partition::placement::routes::{PartitionKey, Place, TopicRoute};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;

@@ -5,7 +5,7 @@ use super::new_topics::is_topic_name;
 use super::staleness::Staleness;
 use crate::io::{Gather, Io};
 use crate::partition::ActiveProducer;
-use crate::partition::routes::{PartitionKey, Place, Readable, TopicRoute};
+use crate::partition::placement::routes::{PartitionKey, Place, Readable, TopicRoute};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;

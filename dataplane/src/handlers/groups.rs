@@ -8,7 +8,7 @@ use crate::messages::consumer_group::{ConsumerDescription, ConsumerDescriptions}
 use crate::messages::group::{
     Change, ChangeAnswer, ChangeRefusal, Description, Descriptions, GroupQuestion, Name, Sender,
 };
-use crate::partition::routes::ShardId;
+use crate::partition::placement::routes::ShardId;
 use crate::request::access::Access;
 use crate::request::context::RequestContext;
 use crate::request::errors::control_error_code;

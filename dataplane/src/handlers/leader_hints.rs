@@ -1,8 +1,8 @@
 //! Where a client finds brokers: at the address of the listener that it uses itself. That includes the leaders of partitions that this
 //! broker does not lead (KIP-951): said with the error, it spares the client to ask for metadata first.
 
-use crate::partition::routes::PartitionKey;
-use crate::partition::successors::Successors;
+use crate::partition::leader::successors::Successors;
+use crate::partition::placement::routes::PartitionKey;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{BrokerRecord, MetadataImage};
 use std::collections::BTreeMap;

@@ -7,7 +7,7 @@ use crate::coordination::ownership::check_coordinator;
 use crate::groups::subscription::CONSUMER;
 use crate::io::{Gather, Io};
 use crate::messages::group::{GroupQuestion, ListedGroup as LiveGroup, ListedGroups, Name};
-use crate::partition::routes::ShardId;
+use crate::partition::placement::routes::ShardId;
 use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;

@@ -2,7 +2,7 @@
 
 use super::staleness::Staleness;
 use crate::io::{Gather, Io};
-use crate::partition::routes::{PartitionKey, Place, TopicRoute};
+use crate::partition::placement::routes::{PartitionKey, Place, TopicRoute};
 use crate::partition::{Isolation, ListedOffset, OffsetQuery};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;

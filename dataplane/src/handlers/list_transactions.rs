@@ -7,7 +7,7 @@ use crate::io::{Gather, Io};
 use crate::messages::transaction::{
     CoordinatorRequest, CoordinatorResponse, TransactionDescription,
 };
-use crate::partition::routes::ShardId;
+use crate::partition::placement::routes::ShardId;
 use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;

@@ -3,7 +3,7 @@
 
 use super::staleness::Staleness;
 use crate::io::{Gather, Io};
-use crate::partition::routes::{PartitionKey, Place, TopicRoute};
+use crate::partition::placement::routes::{PartitionKey, Place, TopicRoute};
 use crate::partition::{EpochEnd, EpochQuery};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;

@@ -26,15 +26,15 @@ use crate::connection::frame_memory::SharedRecords;
 use crate::io::{Instant, Io};
 use crate::limits::{PRODUCE_BATCH_BYTES_MIN, PRODUCE_BYTES_PER_TURN_MAX};
 use crate::partition::Partition;
-use crate::partition::append::{AppendState, ProduceOutcome, append};
-use crate::partition::batch_admission::{
+use crate::partition::admission::checks::{
     Admitted, Author, LeaderChange, TailBuffer, Verdict, check_batch, check_lease, check_writable,
     find_leader,
 };
-use crate::partition::foreign_appends::ForeignBatch;
+use crate::partition::admission::slow_steps::{Prepared, SlowStep};
+use crate::partition::leader::append::{AppendState, ProduceOutcome, append};
+use crate::partition::leader::cross_shard_appends::ForeignBatch;
 use crate::partition::partitions::Partitions;
-use crate::partition::routes::{PartitionKey, Place, ShardId, TopicRoute};
-use crate::partition::slow_steps::{Prepared, SlowStep};
+use crate::partition::placement::routes::{PartitionKey, Place, ShardId, TopicRoute};
 use crate::request::access::Access;
 use crate::request::context::Versions;
 use crate::shard::Shard;

@@ -6,7 +6,7 @@ use super::share::acks::Acks;
 use super::share::sessions::{self, CLOSING_EPOCH, OPENING_EPOCH, ShareSessions};
 use crate::io::{Gather, Io};
 use crate::messages::roster::Refusal;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;

@@ -7,7 +7,7 @@ use super::audit;
 use super::partitions;
 use super::staleness::Staleness;
 use crate::io::{Gather, Instant, Io};
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;

@@ -7,7 +7,7 @@ use super::log_start;
 use super::protection::{self, Exposure};
 use super::source::Source;
 use crate::io::{Instant, Io};
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::task::log_limit::LogLimit;
 use crate::task::pace::Pace;
 use anyhow::{Result, anyhow};

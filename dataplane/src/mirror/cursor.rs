@@ -9,7 +9,7 @@ use super::source::Source;
 use crate::io::{Instant, Io};
 use crate::log::{AppendError, Appended, Bound, Level, Offset};
 use crate::partition::Partition;
-use crate::partition::routes::{PartitionKey, TopicRoute};
+use crate::partition::placement::routes::{PartitionKey, TopicRoute};
 use crate::task::pace::Pace;
 use crate::task::select;
 use config_tables::topic_config::Origin;

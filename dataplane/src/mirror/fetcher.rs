@@ -5,7 +5,7 @@ use super::cursor::{Cursor, Setback, SourceKey};
 use super::session::{Contents, Session};
 use super::source::Source;
 use crate::io::{Instant, Io};
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::task::pace::Pace;
 use anyhow::{Context, Result, ensure};
 use control_api::ids::TopicId;

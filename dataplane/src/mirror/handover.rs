@@ -6,7 +6,7 @@ use super::source::Source;
 use crate::io::Io;
 use crate::log::Offset;
 use crate::partition::Partition;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
 use crate::shard::internal_client::key_of;
 use crate::shard::rewinds::pending_rewind;

@@ -9,7 +9,7 @@ use control_api::calls::ListReassignments;
 
 use crate::io::Io;
 use crate::partition::Partition;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::peers::Peers;
 
 /// A shard has at most one request in flight.

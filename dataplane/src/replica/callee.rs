@@ -16,7 +16,7 @@ use super::probe;
 use super::receiver::StreamError;
 use crate::io::{Gather, Io};
 use crate::messages::broker::{BrokerRequest, BrokerResponse};
-use crate::partition::batch_admission::Author;
+use crate::partition::admission::checks::Author;
 use crate::shard::broker_calls::{CLASSES, CallError, Class};
 use crate::shard::{Shard, internal_client};
 use crate::task::event::Event;

@@ -10,7 +10,7 @@ use control_api::level::Level;
 use control_api::partitions::in_sync_needed;
 
 use crate::io::Io;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::peers::Peers;
 
 #[derive(Clone, Copy, Default)]

@@ -12,9 +12,9 @@ use super::repair::Repair;
 use crate::io::Io;
 use crate::log::{Acknowledgement, AppendError, LogError, Offset, trim_filler};
 use crate::partition::Partition;
-use crate::partition::news::Subscription;
-use crate::partition::routes::PartitionKey;
-use crate::partition::watermark::Stored;
+use crate::partition::leader::stream_updates::Subscription;
+use crate::partition::leader::watermark::Stored;
+use crate::partition::placement::routes::PartitionKey;
 use crate::task::pace::Pace;
 
 /// A partition that the leader has opened a slot for.

@@ -6,7 +6,7 @@
 use control_api::ids::LeaderEpoch;
 
 use super::protocol::Refusal;
-use crate::partition::watermark::Stored;
+use crate::partition::leader::watermark::Stored;
 
 /// What a broker's metadata and log say of one of its partitions at this moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use super::leader::{Standing, Wanted};
 use crate::io::Io;
 use crate::log::{Appended, Offset};
 use crate::partition::Partition;
-use crate::partition::watermark::Stored;
+use crate::partition::leader::watermark::Stored;
 use std::ops::Range;
 
 /// A leader is about to send the batches with these offsets.

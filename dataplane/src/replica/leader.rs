@@ -15,7 +15,7 @@ use crate::io::Instant;
 use crate::limits::return_ms;
 use crate::log::Offset;
 use crate::partition::CleaningProgress;
-use crate::partition::watermark::{Stored, Watermark};
+use crate::partition::leader::watermark::{Stored, Watermark};
 
 /// A follower that refused is asked again after so long: its metadata, or its log, is on its way.
 pub const REFUSED_PAUSE_MS: u64 = 20;

@@ -4,7 +4,7 @@
 //! leader's shard                                                     follower's shard
 //!   leader.rs: what is next for a follower        protocol.rs          follower.rs: whose frames count
 //!   divergence.rs: where the logs depart    ---- frames over TCP --->    its log, as the leader's is
-//!   partition/watermark.rs: what all have  <---- what is stored -----
+//!   partition/leader/watermark.rs: what all have  <---- what is stored -----
 //! ```
 //! These are pure: they know neither sockets nor logs nor time but what they are told. `streams.rs` keeps a stream to each shard that has
 //! followers, `sender.rs` and `receiver.rs` are its two ends, and `handshake.rs` is how it begins. `throttle.rs` holds up who catches up.

@@ -13,7 +13,7 @@ use super::leader::{self, Feed, Lags, Step};
 use super::protocol::Refusal;
 use crate::io::Instant;
 use crate::log::{EpochStart, Offset};
-use crate::partition::watermark::{Stored, Watermark};
+use crate::partition::leader::watermark::{Stored, Watermark};
 
 const BROKERS: usize = 3;
 const LAG_MS_MAX: u64 = 40;

@@ -36,8 +36,8 @@ use wire::{DecodeError, Reader, Records};
 use crate::log::limits::EPOCHS_MAX;
 use crate::log::{EpochStart, Offset};
 use crate::partition::CleaningProgress;
-use crate::partition::successors::Successor;
-use crate::partition::watermark::Stored;
+use crate::partition::leader::successors::Successor;
+use crate::partition::leader::watermark::Stored;
 
 /// Told in the handshake; another one is refused.
 pub const VERSION: u8 = 1;

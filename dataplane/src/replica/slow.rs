@@ -13,7 +13,7 @@ use prometheus::IntGaugeVec;
 use super::leader::{Lags, Wanted};
 use crate::io::{Instant, Io};
 use crate::partition::Partition;
-use crate::partition::slow_replicas::{Sampler, TICK_MS, Verdicts};
+use crate::partition::leader::slow_replicas::{Sampler, TICK_MS, Verdicts};
 use crate::task::event::Event;
 
 /// A follower counts as a substitute only if it was caught up this recently.

@@ -25,7 +25,7 @@ use control_api::replica_state::ReplicaState;
 
 use crate::io::{Instant, Io};
 use crate::limits::REPLICA_BYTES_PER_TURN_MAX;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
 
 /// A bucket saves up at most this much unused time. It makes up for late timers and for the time that a read takes.

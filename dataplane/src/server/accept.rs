@@ -3,7 +3,7 @@
 use crate::connection::peer::Peer;
 use crate::io::Io;
 use crate::limits::{CONNECTIONS_MAX, LOGIN_BACKLOG_MAX};
-use crate::partition::routes::ShardId;
+use crate::partition::placement::routes::ShardId;
 use crate::security::Listener;
 use crate::security::quota::{Admission, ConnectionLimits};
 use crate::server::clients::{Clients, Move};

@@ -8,7 +8,7 @@ use crate::limits::{
     IDLE_LOOKS_MIN, PRODUCERS_ACTIVE_MS, REQUEST_BYTES_NOT_COUNTED, SEND_BYTES_PER_TURN_MAX,
     SHORTAGE_DRAIN_SECONDS_MAX, SHORTAGE_STALL_TICKS_MAX,
 };
-use crate::partition::routes::ShardId;
+use crate::partition::placement::routes::ShardId;
 use crate::request::context::Peer;
 use crate::request::memory::RequestMemory;
 use crate::server::login_queue::LoginQueue;

@@ -17,7 +17,7 @@ use crate::handlers::produce::Traffic;
 use crate::io::{Gather, GatherPart, Instant, Io};
 use crate::limits::*;
 use crate::metrics::{ShardMetrics, Stage};
-use crate::partition::routes::ShardId;
+use crate::partition::placement::routes::ShardId;
 use crate::replica::handshake::{HELLO_BYTES_MAX, Hello};
 use crate::request::context::Peer;
 use crate::request::errors::RequestError;

@@ -8,7 +8,7 @@ use crate::io::{Instant, Io};
 use crate::limits::{
     CONNECTIONS_MAX, MIGRATION_BUSY_RATIO_MAX, MIGRATION_SATURATED_RATIO, MIGRATION_WINDOW_MS,
 };
-use crate::partition::routes::ShardId;
+use crate::partition::placement::routes::ShardId;
 use crate::server::clients::{Client, Clients, Move};
 use std::sync::atomic::Ordering;
 

@@ -4,7 +4,7 @@ use crate::connection::outbox::Outbox;
 use crate::handlers::produce::PendingProduce;
 use crate::io::{Gather, Instant, Io};
 use crate::metrics::{ShardMetrics, Stage};
-use crate::partition::lease::LeaseState;
+use crate::partition::admission::lease::LeaseState;
 use crate::request::errors::RequestError;
 use crate::request::later::Later;
 use crate::request::memory::element_bytes;

@@ -2,7 +2,7 @@
 
 use crate::io::Io;
 use crate::messages::transaction::{CoordinatorAnswer, CoordinatorRequest};
-use crate::partition::routes::ShardId;
+use crate::partition::placement::routes::ShardId;
 use crate::shard::Shard;
 use crate::task::calls::CallId;
 use crate::transactions::Coordinator;

@@ -1,9 +1,9 @@
 //! What a shard does by the clock: metrics, idle connections, checkpoints, retention and compaction.
 
 use crate::io::{Instant, Io};
+use crate::partition::leader::transactions::TransactionTotals;
+use crate::partition::maintenance::worklist::Task;
 use crate::partition::partitions::IndexTrimmer;
-use crate::partition::transactions::TransactionTotals;
-use crate::partition::worklist::Task;
 use crate::partition::{Partition, PartitionIdentity};
 use crate::server::clients::Clients;
 use crate::server::retention_checks::RetentionChecks;

@@ -11,7 +11,7 @@ use futures::future::join_all;
 
 use crate::io::Instant;
 use crate::messages::backup::{BackupRequest, BackupResponse};
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::task::event::Event;
 
 /// A request for one shard. Each caller waits for its reply, which bounds the queues.

@@ -13,7 +13,7 @@ use crate::log::budgets::key_maps::KeyMapClaim;
 use crate::log::{CleanError, CleanerLimits, CleaningNeed, PassStats};
 use crate::metrics::cleaner::CleanerMetrics;
 use crate::partition::Partition;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
 use crate::shard::held::Held;
 use crate::shard::reconcile::configs_of_broker;

@@ -12,7 +12,7 @@ use control_api::replica_health::{
 
 use crate::io::Io;
 use crate::partition::Partition;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
 
 /// The replicated partitions that the shard leads.

@@ -7,8 +7,8 @@ use crate::io::{Instant, Io};
 use crate::log::Offset;
 use crate::metrics::health::ReplicaEvent as Counted;
 use crate::partition::Partition;
-use crate::partition::routes::PartitionKey;
-use crate::partition::worklist::Task;
+use crate::partition::maintenance::worklist::Task;
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::held::Held;
 use crate::shard::{Shard, log_starts, watermarks};
 use crate::task::select;
@@ -442,7 +442,7 @@ fn log_change<I: Io>(
     }
 }
 
-/// Answers the truncation guards that wait (`partition/truncation_guard.rs`).
+/// Answers the truncation guards that wait (`partition/follower/truncation_guard.rs`).
 async fn ask_for_unclean_epochs<I: Io>(shard: &Shard<I>, candidates: &[PartitionKey]) {
     let mut waiting = Vec::new();
     for key in candidates {

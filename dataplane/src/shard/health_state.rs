@@ -1,6 +1,6 @@
 //! What the tasks of a shard share about the health of its replicas. `health.rs` and `watermarks.rs` act on it.
 
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::task::log_limit::LogLimit;
 use control_api::ids::BrokerEpoch;
 use control_api::replica_health::{LogPosition, ReplicaCondition, StoredWatermark};

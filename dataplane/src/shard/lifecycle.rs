@@ -3,8 +3,8 @@
 use crate::io::Io;
 use crate::log::limits::SHORTAGE_RETRY_MS;
 use crate::log::{LogConfig, LogError, Offset, is_out_of_space, is_shortage};
-use crate::partition::routes::PartitionKey;
-use crate::partition::shard_move::SavedState;
+use crate::partition::placement::routes::PartitionKey;
+use crate::partition::placement::shard_move::SavedState;
 use crate::partition::{Partition, PartitionIdentity};
 use crate::shard::held::{Fate, Held};
 use crate::shard::slots::renew_slot;

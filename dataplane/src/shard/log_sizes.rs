@@ -2,7 +2,7 @@
 
 use crate::io::Io;
 use crate::log::Offset;
-use crate::partition::routes::{PartitionKey, ShardId};
+use crate::partition::placement::routes::{PartitionKey, ShardId};
 use crate::shard::Shard;
 use crate::shard::held::Held;
 use crate::shard::question::{LogSize, LogSizes, Question};

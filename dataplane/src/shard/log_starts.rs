@@ -11,7 +11,7 @@ use control_api::replica_health::REPORTS_MAX;
 
 use crate::io::Io;
 use crate::partition::LeaderDeletion;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
 use crate::task::log_limit::LogLimit;
 

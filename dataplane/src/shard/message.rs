@@ -6,7 +6,7 @@ use crate::io::Io;
 use crate::messages::group::GroupQuestion;
 use crate::messages::share::{ShareReply, ShareRequest};
 use crate::messages::transaction::{CoordinatorAnswer, CoordinatorRequest};
-use crate::partition::routes::{PartitionKey, ShardId};
+use crate::partition::placement::routes::{PartitionKey, ShardId};
 use crate::shard::question::{ControlAnswer, Question, Reply};
 use crate::task::calls::CallId;
 use control_api::ids::{BrokerEpoch, TopicId};

@@ -6,8 +6,8 @@ use std::sync::{Mutex, PoisonError};
 use futures::SinkExt;
 use futures::channel::{mpsc, oneshot};
 
-use crate::partition::routes::{PartitionKey, ShardId};
-use crate::partition::shard_move::SavedState;
+use crate::partition::placement::routes::{PartitionKey, ShardId};
+use crate::partition::placement::shard_move::SavedState;
 
 const UNKNOWN_LOAD: u64 = u64::MAX;
 

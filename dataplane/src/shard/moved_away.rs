@@ -5,7 +5,7 @@ use control_api::level::Level;
 
 use crate::io::Io;
 use crate::partition::Partition;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::held::Held;
 use crate::shard::{Shard, internal_client};
 use crate::task::select;

@@ -14,7 +14,7 @@ use control_api::replica_health::REPORTS_MAX;
 
 use crate::io::{Instant, Io};
 use crate::log::Offset;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::partition::{LeaderDeletion, Partition, UncommittedDeletions};
 use crate::shard::peers::Peers;
 use crate::task::event::Event;

@@ -5,8 +5,8 @@
 
 use crate::io::{Instant, Io};
 use crate::limits::{LOGS_OPENED_AT_ONCE_MAX, return_ms};
-use crate::partition::min_isr::MinIsr;
-use crate::partition::routes::{Routes, TopicRoute};
+use crate::partition::admission::min_isr::MinIsr;
+use crate::partition::placement::routes::{Routes, TopicRoute};
 use crate::task::turns::{Turn, Turns};
 use control_api::ids::BrokerId;
 use std::cell::Cell;

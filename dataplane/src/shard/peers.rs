@@ -7,9 +7,9 @@ use crate::limits::{
 use crate::messages::group::GroupQuestion;
 use crate::messages::share::{ShareReply, ShareRequest};
 use crate::messages::transaction::{CoordinatorAnswer, CoordinatorRequest};
-use crate::partition::append::ProduceOutcome;
-use crate::partition::foreign_appends::ForeignRequest;
-use crate::partition::routes::ShardId;
+use crate::partition::leader::append::ProduceOutcome;
+use crate::partition::leader::cross_shard_appends::ForeignRequest;
+use crate::partition::placement::routes::ShardId;
 use crate::shard::mesh::Sender;
 use crate::shard::message::{ControlMessage, Message};
 use crate::shard::question::{Answer, OpenCalls, Question, Reply};

@@ -5,7 +5,7 @@
 //! `moves.rs` moves it. Nothing is stored: files do not depend on the shard.
 
 use super::move_state::MoveState;
-use crate::partition::routes::{PartitionKey, ShardId, shard_of};
+use crate::partition::placement::routes::{PartitionKey, ShardId, shard_of};
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::TopicRecord;
 use control_api::level::Level;

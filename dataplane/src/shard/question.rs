@@ -10,11 +10,11 @@ use crate::messages::group::{
 use crate::messages::roster::{RosterAnswer, RosterDescriptions};
 use crate::messages::share::ShareReply;
 use crate::messages::transaction::{AbortAnswer, CoordinatorAnswer, FirstOffsets, MarkerResult};
-use crate::partition::append::ProduceOutcome;
-use crate::partition::fetch_watch::Watch;
-use crate::partition::foreign_appends::ForeignRequest;
-use crate::partition::read::{PartitionRead, ReadLimit, ReadOutcome};
-use crate::partition::routes::{PartitionKey, Readable};
+use crate::partition::leader::append::ProduceOutcome;
+use crate::partition::leader::cross_shard_appends::ForeignRequest;
+use crate::partition::placement::routes::{PartitionKey, Readable};
+use crate::partition::reading::fetch::{PartitionRead, ReadLimit, ReadOutcome};
+use crate::partition::reading::fetch_watch::Watch;
 use crate::partition::{ActiveProducer, EpochEnd, EpochQuery, ListedOffset, OffsetQuery};
 use crate::task::abandon::Asked;
 use crate::task::calls::{Call, CallId, Calls, OpenCount};

@@ -5,7 +5,7 @@
 
 use crate::io::Io;
 use crate::partition::partitions::Partitions;
-use crate::partition::routes::{PartitionSlot, ShardId};
+use crate::partition::placement::routes::{PartitionSlot, ShardId};
 use crate::shard::metadata_view::MetadataView;
 use crate::shard::peers::Peers;
 use crate::shard::question::Question;

@@ -3,7 +3,7 @@
 
 use crate::io::Io;
 use crate::log::limits::UNCHECKPOINTED_BYTES_MAX;
-use crate::partition::routes::{PartitionKey, TopicRoute};
+use crate::partition::placement::routes::{PartitionKey, TopicRoute};
 use crate::shard::held::{Fate, Held};
 use crate::shard::lifecycle::{
     belongs_here, forget_if_released, hold, is_placed_here, let_go, log_config, set_strays_aside,

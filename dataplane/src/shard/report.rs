@@ -6,9 +6,9 @@
 use crate::io::Io;
 use crate::limits::SHARD_PULSE_MS;
 use crate::partition::Partition;
-use crate::partition::routes::PartitionKey;
-use crate::partition::scrub::{self, ScrubHost};
-use crate::partition::worklist::Task;
+use crate::partition::maintenance::scrub::{self, ScrubHost};
+use crate::partition::maintenance::worklist::Task;
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
 use crate::shard::message::{ControlMessage, Reached};
 use config_tables::topic_config::{LOG_SCRUB_BYTES_PER_SECOND, broker_configs, broker_value};

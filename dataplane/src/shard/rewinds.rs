@@ -9,7 +9,7 @@ use control_api::image::MetadataImage;
 use crate::io::Io;
 use crate::log::Offset;
 use crate::partition::Partition;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 
 #[derive(Default)]
 pub(crate) struct Rewinds {

@@ -2,9 +2,9 @@
 
 use crate::io::Io;
 use crate::messages::transaction::AbortAnswer;
-use crate::partition::read;
-use crate::partition::routes::{Readable, ShardId};
-use crate::partition::transactions::abort_open;
+use crate::partition::leader::transactions::abort_open;
+use crate::partition::placement::routes::{Readable, ShardId};
+use crate::partition::reading::fetch;
 use crate::shard::question::{Answer, DataArrived, NotReady, Question};
 use crate::shard::{Shard, log_sizes};
 use crate::task::calls::CallId;
@@ -24,7 +24,7 @@ pub(crate) fn serve<I: Io>(shard: &Rc<Shard<I>>, from: ShardId, question: Questi
             });
         }
         Question::Read { call, reads, limit } => answer(shard, from, call, async move |shard| {
-            read::read_partitions(&shard.partitions, &reads, limit).await
+            fetch::read_partitions(&shard.partitions, &reads, limit).await
         }),
         Question::ReadAndWatch {
             call,
@@ -32,7 +32,7 @@ pub(crate) fn serve<I: Io>(shard: &Rc<Shard<I>>, from: ShardId, question: Questi
             watches,
             limit,
         } => answer(shard, from, call, async move |shard| {
-            read::read_and_watch(&shard.partitions, &reads, watches, limit).await
+            fetch::read_and_watch(&shard.partitions, &reads, watches, limit).await
         }),
         Question::WaitForData {
             call,
@@ -42,7 +42,7 @@ pub(crate) fn serve<I: Io>(shard: &Rc<Shard<I>>, from: ShardId, question: Questi
             asked,
         } => answer(shard, from, call, async move |shard| {
             let partitions = &shard.partitions;
-            let arrival = read::wait_for_data(partitions, &positions, &readable, wait_ms_max);
+            let arrival = fetch::wait_for_data(partitions, &positions, &readable, wait_ms_max);
             select::first(arrival, asked.abandoned()).await;
             DataArrived
         }),

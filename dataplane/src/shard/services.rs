@@ -2,7 +2,7 @@
 
 use crate::io::Io;
 use crate::metrics::ShardMetrics;
-use crate::partition::lease::Lease;
+use crate::partition::admission::lease::Lease;
 use crate::security::Security;
 use crate::shard::metadata_view::MetadataView;
 use crate::shard::owner_reports::OwnerReports;

@@ -2,7 +2,7 @@
 
 use crate::io::Io;
 use crate::log::remote::format::Directory;
-use crate::partition::routes::{PartitionKey, PartitionSlot, Place};
+use crate::partition::placement::routes::{PartitionKey, PartitionSlot, Place};
 use crate::partition::{Followers, Partition};
 use crate::shard::held::Held;
 use crate::shard::{Shard, health, new_epochs, rewinds};

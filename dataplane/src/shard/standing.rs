@@ -3,7 +3,7 @@
 use crate::io::Io;
 use crate::metrics::health::IsrRemoval;
 use crate::metrics::replicas::ReplicaCounts;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
 use crate::shard::held::Held;
 use control_api::ids::BrokerId;

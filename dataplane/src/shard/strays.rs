@@ -9,7 +9,7 @@
 use crate::io::{Io, OpenMode};
 use crate::log::ignore_missing;
 use crate::log::replay::TOPICS;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use control_api::ids::TopicId;
 use std::io;
 use std::path::{Path, PathBuf};

@@ -9,9 +9,9 @@ use crate::messages::broker::{BrokerRequest, BrokerResponse};
 use crate::messages::transaction::{
     CoordinatorAnswer, CoordinatorRequest, CoordinatorResponse, FirstOffsets, MarkerResult,
 };
+use crate::partition::leader::transactions::{abort_open, write_marker};
 use crate::partition::partitions::Partitions;
-use crate::partition::routes::{PartitionKey, Place, ShardId};
-use crate::partition::transactions::{abort_open, write_marker};
+use crate::partition::placement::routes::{PartitionKey, Place, ShardId};
 use crate::shard::broker_calls::{BrokerCalls, CallError, PendingCall};
 use crate::shard::metadata_view::MetadataView;
 use crate::shard::peers::Peers;

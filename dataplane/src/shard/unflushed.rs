@@ -15,8 +15,8 @@ use control_api::ids::{BrokerEpoch, TopicId};
 
 use crate::io::{Instant, Io, OpenMode};
 use crate::log::Offset;
-use crate::partition::routes::PartitionKey;
-use crate::partition::unflushed::{Marker, MarkerState};
+use crate::partition::leader::unflushed::{Marker, MarkerState};
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::{Shard, strays};
 use crate::task::log_limit::LogLimit;
 use crate::task::select;

@@ -1,4 +1,4 @@
-//! Carries an unfinished roll call (`partition/roll_call.rs`) across a clean stop, as an empty file in the data directory.
+//! Carries an unfinished roll call (`partition/leader/roll_call.rs`) across a clean stop, as an empty file in the data directory.
 //!
 //! A process that finds the file behaves as after an unclean restart. It removes the file once it has written `boot.id`, which says the same.
 

@@ -2,8 +2,8 @@
 
 use crate::io::Io;
 use crate::partition::Partition;
-use crate::partition::routes::PartitionKey;
-use crate::partition::worklist::Task;
+use crate::partition::maintenance::worklist::Task;
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
 use crate::shard::message::ControlMessage;
 use control_api::replica_health::{LogPosition, StoredWatermark};

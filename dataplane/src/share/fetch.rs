@@ -4,8 +4,8 @@ use super::partition::{Phase, RUNS_GUARANTEED, SharePartition};
 use crate::io::Io;
 use crate::messages::share::{Delivery, FetchLimit, Holder, Progress};
 use crate::partition::Isolation;
-use crate::partition::read::{self, PartitionRead, ReadOutcome};
-use crate::partition::routes::Readable;
+use crate::partition::placement::routes::Readable;
+use crate::partition::reading::fetch::{self, PartitionRead, ReadOutcome};
 use config_tables::share_config::ShareConfig;
 use dataplane_partition::share::acquisition::{Acquisition, ReadBatch, offsets_to_read};
 use dataplane_partition::share::batches;
@@ -117,7 +117,7 @@ async fn read<I: Io>(
             readable: Readable::Leader,
             isolation: Isolation::of_level(partition.config().is_read_committed.into()),
         };
-        let outcome = read::read_one(&partition.shard.partitions, read, limit.read).await?;
+        let outcome = fetch::read_one(&partition.shard.partitions, read, limit.read).await?;
         // Another leader may have changed the log during the read.
         if partition.log().is_err() {
             return Ok((outcome, Vec::new()));

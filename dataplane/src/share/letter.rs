@@ -5,10 +5,10 @@ use crate::log::gate::{Gate, Pass};
 use crate::log::limits::BATCH_BYTES_MAX;
 use crate::log::record_stream::RecordStream;
 use crate::partition::Isolation;
-use crate::partition::inspection::contiguous;
+use crate::partition::admission::compressed_records::contiguous;
 use crate::partition::partitions::Partitions;
-use crate::partition::read::{self, PartitionRead, ReadLimit};
-use crate::partition::routes::{PartitionKey, Readable};
+use crate::partition::placement::routes::{PartitionKey, Readable};
+use crate::partition::reading::fetch::{self, PartitionRead, ReadLimit};
 use control_api::share::DeadLetterCause;
 use dataplane_partition::share::window::DeadLetters;
 use std::io;
@@ -112,7 +112,7 @@ impl<'a> LetterBatch<'a> {
             readable: Readable::Leader,
             isolation: Isolation::ReadUncommitted,
         };
-        let outcome = match read::read_one(
+        let outcome = match fetch::read_one(
             partitions,
             read,
             ReadLimit {

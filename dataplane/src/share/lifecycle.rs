@@ -4,7 +4,7 @@ use super::dead_letters::DeadLetterWriter;
 use super::partition::{Phase, SharePartition};
 use super::store::{Store, WAIT_MS_MAX};
 use crate::io::Io;
-use crate::partition::fetch_watch::ReadyQueue;
+use crate::partition::reading::fetch_watch::ReadyQueue;
 use crate::partition::{EpochQuery, Isolation, OffsetQuery};
 use crate::task::select;
 use config_tables::share_config::OffsetReset;

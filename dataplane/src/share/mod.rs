@@ -19,7 +19,7 @@ use crate::messages::share::{
     Ack, Delivery, FetchLimit, Holder, PartitionFetch, Progress, ShareOperation, ShareReply,
     ShareRequest,
 };
-use crate::partition::routes::{PartitionKey, ShardId};
+use crate::partition::placement::routes::{PartitionKey, ShardId};
 use crate::shard::Shard;
 use crate::task::calls::CallId;
 use crate::task::event::Event;

@@ -22,7 +22,7 @@ use crate::log::remote::source::BatchSource;
 use crate::log::remote::upload::{UploadError, due_end, upload};
 use crate::log::{Offset, ReadError};
 use crate::partition::Partition;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
 
 /// A job commits after this many bytes, so that the disk is freed and other partitions get their turn.

@@ -16,7 +16,7 @@ use crate::io::objects::StoreError;
 use crate::io::{Instant, Io};
 use crate::log::remote::format::{Directory, Kind, parse_object};
 use crate::log::remote::tier::RemoteTier;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
 use crate::task::pace::Pace;
 

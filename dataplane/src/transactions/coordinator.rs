@@ -23,7 +23,7 @@ use crate::coordination::runtime::{CoordinatorRuntime, StateMachine};
 use crate::io::{Instant, Io};
 use crate::messages::transaction::{CoordinatorAnswer, CoordinatorRequest, CoordinatorResponse};
 use crate::metrics::transaction_coordinator::TransactionCoordinatorMetrics;
-use crate::partition::lease::Lease;
+use crate::partition::admission::lease::Lease;
 use crate::shard::batches::Batches;
 use crate::shard::metadata_view::MetadataView;
 use crate::shard::peers::Peers;

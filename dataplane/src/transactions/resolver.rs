@@ -6,9 +6,9 @@
 use crate::io::{Instant, Io};
 use crate::log::Offset;
 use crate::partition::Partition;
-use crate::partition::routes::PartitionKey;
-use crate::partition::transactions::{abort_open, write_marker};
-use crate::partition::worklist::Task;
+use crate::partition::leader::transactions::{abort_open, write_marker};
+use crate::partition::maintenance::worklist::Task;
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
 use crate::task::log_limit::LogLimit;
 use control_api::calls::ResolveTransactions;

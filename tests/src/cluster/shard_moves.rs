@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use dataplane::io::Io;
-use dataplane::partition::routes::{PartitionKey, ShardId};
+use dataplane::partition::placement::routes::{PartitionKey, ShardId};
 use dataplane::shard::moves;
 
 use super::Cluster;

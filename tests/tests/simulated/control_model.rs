@@ -18,7 +18,7 @@ use controlplane::sessions::Sessions;
 use dataplane::control::door::Failure;
 use dataplane::control::machine::{Beaten, Effect, Event, Machine, TURN_MS};
 use dataplane::io::Instant;
-use dataplane::partition::routes::ShardId;
+use dataplane::partition::placement::routes::ShardId;
 use dataplane::shard::message::Reached;
 use millrace_tests::sweep::for_each_seed;
 use std::rc::Rc;

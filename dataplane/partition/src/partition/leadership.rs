@@ -17,11 +17,11 @@ use smallvec::SmallVec;
 
 use crate::io::{Instant, prefetch};
 use crate::log::{Level, LogOffsets, LogOwner, Offset};
-use crate::partition::fetch_watch::Watches;
-use crate::partition::flush_deadline::FlushDeadline;
-use crate::partition::news::Subscription;
-use crate::partition::watermark::{FOLLOWERS_INLINE, Stored, Watermark};
-use crate::partition::worklist::Membership;
+use crate::partition::leader::flush_deadline::FlushDeadline;
+use crate::partition::leader::stream_updates::Subscription;
+use crate::partition::leader::watermark::{FOLLOWERS_INLINE, Stored, Watermark};
+use crate::partition::maintenance::worklist::Membership;
+use crate::partition::reading::fetch_watch::Watches;
 use crate::task::event::Event;
 
 /// An append or a read costs a shard about as much as this many more bytes.

@@ -3,96 +3,51 @@
 //! [`Partition`] changes roles, appends and reads. Everything else is a part, such as [`Partition::leader`] or [`Partition::compaction`],
 //! which borrows the log, the [`Leadership`] and its own state. A part's state is private to its module.
 
-mod acks;
-mod adding_replicas;
-pub mod answer_memory;
-pub mod append;
-pub mod bad_records;
-pub mod batch_admission;
-pub mod batch_checks;
-mod cleaned_offsets;
-mod compaction;
-mod completeness;
-mod cut_gate;
-mod deferred;
-pub mod deleted_topics;
-mod deletion;
+pub mod admission;
 mod errors;
-pub mod fetch_watch;
-mod flush_deadline;
-mod follower;
-pub mod foreign_appends;
+pub mod follower;
 mod identity;
-pub mod inspection;
-pub mod interruption;
 mod key;
-mod leader;
+pub mod leader;
 mod leadership;
-pub mod lease;
-mod linger;
-mod marker_flush;
-pub mod min_isr;
-pub mod move_gate;
-pub mod news;
-mod offsets;
+pub mod maintenance;
 pub mod partitions;
+pub mod placement;
 pub mod prefetch;
-mod producer_state;
-pub mod read;
-pub(crate) mod recompression;
-mod remote_offsets;
-mod remote_read;
-mod roll_call;
-pub mod routes;
-pub mod scrub;
-pub mod shard_balance;
-pub mod shard_move;
-pub mod slow_replicas;
-pub mod slow_steps;
-pub mod successors;
-pub mod tickets;
-pub(crate) mod tiering;
-mod transactional_append;
-pub mod transactions;
-mod truncation_guard;
-pub mod unflushed;
-mod upkeep;
-mod verification;
-pub mod watermark;
-pub mod worklist;
+pub mod reading;
 
 pub use crate::log::ActiveProducer;
 
-pub use self::acks::Acks;
-pub use self::adding_replicas::AddingReplicas;
-pub use self::cleaned_offsets::CleaningProgress;
-pub use self::compaction::Compaction;
-pub use self::completeness::Completeness;
-pub use self::deletion::{Deletion, LeaderDeletion, UncommittedDeletions};
-pub use self::follower::FollowerRole;
+pub use self::follower::completeness::Completeness;
+pub use self::follower::role::FollowerRole;
+pub use self::follower::truncation_guard::{Permission, TruncationGuard};
 pub use self::identity::PartitionIdentity;
-pub use self::leader::LeaderRole;
+pub use self::leader::acks::Acks;
+pub use self::leader::adding_replicas::AddingReplicas;
+pub use self::leader::role::LeaderRole;
+pub use self::leader::verification::Verification;
 pub use self::leadership::{FetchWaiter, Followers, Leadership};
-pub use self::offsets::{
+pub use self::maintenance::cleaned_offsets::CleaningProgress;
+pub use self::maintenance::compaction::Compaction;
+pub use self::maintenance::deletion::{Deletion, LeaderDeletion, UncommittedDeletions};
+pub use self::maintenance::upkeep::Upkeep;
+pub use self::reading::offsets::{
     EpochEnd, EpochQuery, Isolation, ListedOffset, OffsetQueries, OffsetQuery,
 };
-pub use self::truncation_guard::{Permission, TruncationGuard};
-pub use self::upkeep::Upkeep;
-pub use self::verification::Verification;
 
-use self::adding_replicas::AddingState;
-use self::cleaned_offsets::CleaningState;
-use self::completeness::CompletenessState;
-use self::deferred::DeferredBatches;
-use self::deletion::DeletionState;
-use self::interruption::Interruption;
-use self::move_gate::Mobility;
-use self::news::Subscription;
-use self::tiering::{NO_REMOTE_START, TierState, Tiering};
-use self::truncation_guard::GuardState;
-use self::verification::VerificationState;
-use self::watermark::{Stored, Watermark};
-use self::worklist::{Membership, Task};
+use self::admission::deferred::DeferredBatches;
+use self::admission::interruption::Interruption;
+use self::follower::completeness::CompletenessState;
+use self::follower::truncation_guard::GuardState;
+use self::leader::adding_replicas::AddingState;
+use self::leader::stream_updates::Subscription;
+use self::leader::verification::VerificationState;
+use self::leader::watermark::{Stored, Watermark};
+use self::maintenance::cleaned_offsets::CleaningState;
+use self::maintenance::deletion::DeletionState;
+use self::maintenance::tiering::{NO_REMOTE_START, TierState, Tiering};
+use self::maintenance::worklist::{Membership, Task};
+use self::placement::move_gate::Mobility;
 use crate::io::Io;
 use crate::log::{
     Acknowledgement, AppendError, Appended, Bound, EpochStart, Log, LogConfig, LogError, LogShared,
@@ -541,7 +496,7 @@ impl<I: Io> Partition<I> {
     }
 
     /// The watch reports the next change of what consumers may read, and of the leadership.
-    pub fn add_watch(&self, watch: fetch_watch::Watch) {
+    pub fn add_watch(&self, watch: reading::fetch_watch::Watch) {
         self.leadership.watches.add(watch);
     }
 

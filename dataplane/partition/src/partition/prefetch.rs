@@ -7,7 +7,7 @@ use wire::{BatchHeader, Records};
 
 use super::Partition;
 use super::leadership::Leadership;
-use super::routes::{PartitionSlot, TopicRoute};
+use super::placement::routes::{PartitionSlot, TopicRoute};
 use crate::io::{Io, prefetch};
 pub use crate::log::prefetch::WINDOW;
 use crate::log::prefetch::{Stage, WINDOW_MIN};

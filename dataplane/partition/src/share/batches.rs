@@ -2,8 +2,8 @@
 
 use super::acquisition::{BatchKind, ReadBatch};
 use crate::io::Slice;
-use crate::partition::answer_memory::KeptRecords;
-use crate::partition::read::ReadOutcome;
+use crate::partition::reading::fetch::ReadOutcome;
+use crate::partition::reading::response_memory::KeptRecords;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use wire::{BATCH_HEADER_BYTES, BatchHeader};

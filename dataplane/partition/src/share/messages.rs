@@ -1,10 +1,10 @@
 //! What the shard of a share session asks the shards that lead its partitions (KIP-932).
 
 use crate::io::Instant;
-use crate::partition::answer_memory::KeptRecords;
-use crate::partition::fetch_watch::Watch;
-use crate::partition::read::ReadLimit;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
+use crate::partition::reading::fetch::ReadLimit;
+use crate::partition::reading::fetch_watch::Watch;
+use crate::partition::reading::response_memory::KeptRecords;
 use std::ops::Range;
 use std::sync::Arc;
 use wire::ErrorCode;

@@ -4,7 +4,7 @@ use super::acquisition::{Acquisition, BatchKind, ReadBatch, offsets_to_read};
 use super::messages::{Ack, AckKind, FetchLimit, Holder};
 use super::window::Window;
 use crate::io::Instant;
-use crate::partition::read::ReadLimit;
+use crate::partition::reading::fetch::ReadLimit;
 use config_tables::share_config::ShareConfig;
 use control_api::share_delta::{self, DeltaBase};
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,7 +8,7 @@ use crate::messages::consumer_group::{
     Beat, BeatAnswer, ConsumerDescription, ConsumerDescriptions, Departure,
 };
 use crate::messages::group::{GroupAnswer, Sender, Ticket};
-use crate::partition::routes::ShardId;
+use crate::partition::placement::routes::ShardId;
 use crate::task::calls::CallId;
 use std::rc::Rc;
 use wire::ErrorCode;

@@ -7,10 +7,10 @@ use super::format;
 use crate::io::Io;
 use crate::limits::MEMORY_WAIT_MS;
 use crate::partition::Isolation;
-use crate::partition::batch_admission::Author;
-use crate::partition::batch_checks::batch_fill_bytes;
-use crate::partition::read::{self, PartitionRead, ReadLimit};
-use crate::partition::routes::{PartitionKey, Readable};
+use crate::partition::admission::checks::Author;
+use crate::partition::admission::validation::batch_fill_bytes;
+use crate::partition::placement::routes::{PartitionKey, Readable};
+use crate::partition::reading::fetch::{self, PartitionRead, ReadLimit};
 use crate::shard::{Shard, internal_client};
 use crate::task::log_limit::LogLimit;
 use crate::task::pace::Pace;
@@ -124,7 +124,7 @@ impl<'a, I: Io> Writer<'a, I> {
             bytes_max: READ_BYTES,
             at_least_one: true,
         };
-        let outcome = read::read_one(&self.shard.partitions, read, limit)
+        let outcome = fetch::read_one(&self.shard.partitions, read, limit)
             .await
             .map_err(WriteError::Log)?;
         let bytes = Vec::from_iter(outcome.records.slices.iter().map(|slice| &slice[..])).concat();

@@ -1,7 +1,7 @@
 //! Which replicas a consumer may read (KIP-392): any, and best one in its own rack, where `replica.selector.class` says so.
 
 use crate::io::Io;
-use crate::partition::routes::Readable;
+use crate::partition::placement::routes::Readable;
 use crate::request::context::RequestContext;
 use crate::shard::Shard;
 use control_api::ids::BrokerId;

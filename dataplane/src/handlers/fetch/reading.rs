@@ -10,9 +10,9 @@ use super::slots::{FetchTopicName, Slots};
 use crate::handlers::staleness::Staleness;
 use crate::io::Io;
 use crate::partition::Isolation;
-use crate::partition::fetch_watch::Watch;
-use crate::partition::read::{self, PartitionRead, ReadLimit, ReadOutcome};
-use crate::partition::routes::{PartitionKey, Readable, ShardId, TopicRoute};
+use crate::partition::placement::routes::{PartitionKey, Readable, ShardId, TopicRoute};
+use crate::partition::reading::fetch::{self, PartitionRead, ReadLimit, ReadOutcome};
+use crate::partition::reading::fetch_watch::Watch;
 use crate::request::access::Access;
 use crate::shard::Shard;
 use crate::shard::question::Question;
@@ -142,7 +142,7 @@ impl<I: Io> Reading<'_, I> {
         limit: ReadLimit,
     ) -> Vec<ReadOutcome> {
         if holder == self.shard.id {
-            return read::read_and_watch(&self.shard.partitions, &reads, watches, limit).await;
+            return fetch::read_and_watch(&self.shard.partitions, &reads, watches, limit).await;
         }
         let count = reads.len();
         let ask = |call| Question::ReadAndWatch {

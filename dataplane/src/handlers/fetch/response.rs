@@ -10,7 +10,7 @@ use super::slots::{FetchTopicName, Slots};
 use crate::handlers::leader_hints::LeaderHints;
 use crate::io::{Gather, Io, Slice};
 use crate::metrics::TopicMetrics;
-use crate::partition::read::{AbortedList, ReadOutcome};
+use crate::partition::reading::fetch::{AbortedList, ReadOutcome};
 use crate::request::context::RequestContext;
 use crate::request::errors::RequestError;
 use crate::request::respond;

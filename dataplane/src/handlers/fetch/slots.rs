@@ -19,8 +19,8 @@ use wire::messages::fetch::{FetchPartition, FetchRequest};
 use crate::limits::{FETCH_SESSION_PARTITIONS_MAX, STEPS_PER_TURN_MAX};
 use crate::log::limits::READ_BYTES_MAX;
 use crate::partition::Isolation;
-use crate::partition::fetch_watch::{ReadyQueue, Watch};
-use crate::partition::read::ReadOutcome;
+use crate::partition::reading::fetch::ReadOutcome;
+use crate::partition::reading::fetch_watch::{ReadyQueue, Watch};
 use crate::task::pace::Pace;
 
 /// No topic has a longer name.

@@ -4,9 +4,9 @@
 //! verifies that they are in the transaction or, from version 12 on, adds them. The connection is not read meanwhile.
 
 use crate::io::Io;
-use crate::partition::batch_admission::{Author, check_writable};
-use crate::partition::routes::{PartitionKey, Place, ShardId, TopicRoute};
-use crate::partition::tickets::{Ticket, UNVERIFIED};
+use crate::partition::admission::checks::{Author, check_writable};
+use crate::partition::admission::tickets::{Ticket, UNVERIFIED};
+use crate::partition::placement::routes::{PartitionKey, Place, ShardId, TopicRoute};
 use crate::request::access::Access;
 use crate::shard::Shard;
 use control_api::ids::TopicId;

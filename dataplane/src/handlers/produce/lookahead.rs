@@ -7,8 +7,8 @@ use wire::messages::produce::PartitionProduceData;
 use wire::{ErrorCode, Iter};
 
 use crate::io::Io;
+use crate::partition::placement::routes::TopicRoute;
 use crate::partition::prefetch;
-use crate::partition::routes::TopicRoute;
 
 /// The partitions that were decoded and not yet returned, in reverse order.
 #[derive(Default)]

@@ -1,6 +1,6 @@
 //! The bad records that a Produce response names (KIP-467).
 
-use crate::partition::bad_records::{BadRecord, BadRecords, Fault, NAMED_RECORDS_MAX};
+use crate::partition::admission::bad_records::{BadRecord, BadRecords, Fault, NAMED_RECORDS_MAX};
 use wire::Array;
 use wire::messages::produce::{BatchIndexAndErrorMessage, PartitionProduceResponse};
 

@@ -3,9 +3,9 @@
 //! A request that yields or waits first sends what it has gathered, so it holds no batch back while it waits for something else.
 
 use crate::io::{Instant, Io};
-use crate::partition::append::ProduceOutcome;
-use crate::partition::foreign_appends::{ForeignBatch, ForeignRequest};
-use crate::partition::routes::ShardId;
+use crate::partition::leader::append::ProduceOutcome;
+use crate::partition::leader::cross_shard_appends::{ForeignBatch, ForeignRequest};
+use crate::partition::placement::routes::ShardId;
 use crate::shard::peers::Peers;
 use crate::task::calls::Call;
 use std::mem;

@@ -4,7 +4,7 @@
 
 use crate::io::Instant;
 use crate::limits::{MIGRATION_WINDOW_BATCHES_MIN, MIGRATION_WINDOW_MS, PRODUCE_BATCH_BYTES_MIN};
-use crate::partition::routes::ShardId;
+use crate::partition::placement::routes::ShardId;
 use std::cell::Cell;
 
 /// One connection's batches in the current window.

@@ -3,7 +3,7 @@
 use super::caller::{Caller, Pending, locate};
 use crate::io::Io;
 use crate::messages::share::{Ack, AckKind, ShareOperation};
-use crate::partition::routes::{PartitionKey, ShardId};
+use crate::partition::placement::routes::{PartitionKey, ShardId};
 use crate::request::access::Access;
 use crate::shard::Shard;
 use crate::task::pace::Pace;

@@ -3,7 +3,7 @@
 use crate::handlers::staleness::Staleness;
 use crate::io::Io;
 use crate::messages::share::{Delivery, Holder, ShareOperation, ShareReply, ShareRequest};
-use crate::partition::routes::{PartitionKey, ShardId};
+use crate::partition::placement::routes::{PartitionKey, ShardId};
 use crate::request::access::Access;
 use crate::shard::{Shard, internal_client};
 use crate::task::calls::Call;

@@ -5,7 +5,7 @@ use super::sessions::InUse;
 use crate::io::{Instant, Io};
 use crate::limits::MEMORY_WAIT_MS;
 use crate::messages::share::{Delivery, FetchLimit, PartitionFetch, Progress, ShareOperation};
-use crate::partition::routes::{PartitionKey, ShardId};
+use crate::partition::placement::routes::{PartitionKey, ShardId};
 use crate::request::access::Access;
 use crate::shard::Shard;
 use crate::task::pace::Pace;

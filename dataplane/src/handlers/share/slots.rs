@@ -3,8 +3,8 @@
 //! A slot is *due* when it is new, when its watch has reported, and until a visit finds nothing to acquire. Other slots cost nothing.
 
 use crate::messages::share::PartitionFetch;
-use crate::partition::fetch_watch::ReadyQueue;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
+use crate::partition::reading::fetch_watch::ReadyQueue;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]

@@ -2,7 +2,7 @@
 
 use super::round::{Round, Topic};
 use crate::io::Instant;
-use crate::partition::routes::ShardId;
+use crate::partition::placement::routes::ShardId;
 use anyhow::Result;
 use control_api::ids::TopicId;
 use kafka_client::Client;

@@ -2,7 +2,7 @@
 
 use super::{Fed, Sender};
 use crate::io::Io;
-use crate::partition::successors::Successor;
+use crate::partition::leader::successors::Successor;
 use crate::replica::protocol::{Refusal, Slot};
 
 /// A follower that is not ready for this long is logged.

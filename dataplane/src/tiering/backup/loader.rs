@@ -28,7 +28,7 @@ use crate::log::remote::reader::RemoteReader;
 use crate::log::{Acknowledgement, AppendError, Offset, filler_with_sequence, trim_filler};
 use crate::messages::catalog::{BackupNames, Catalog, Piece};
 use crate::partition::Partition;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
 use crate::shard::backup_port::backup_config;
 use crate::shard::slots::renew_slot;

@@ -14,7 +14,7 @@ use crate::messages::backup::{
     BackupRequest, BackupResponse, CopyRequest, Obstacle, OpenProducer, Sample,
 };
 use crate::partition::Partition;
-use crate::partition::routes::PartitionKey;
+use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
 use crate::shard::backup_port::{Announcement, Envelope, RetentionHold};
 use crate::tiering::ownership::Ownership;

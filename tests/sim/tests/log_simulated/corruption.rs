@@ -9,7 +9,7 @@ use dataplane_base::metrics::Metrics;
 use dataplane_base::metrics::corruption::CorruptionMetrics;
 use dataplane_base::task::select;
 use dataplane_log::log::{ReadError, RepairError, ScrubCursor};
-use dataplane_partition::partition::scrub::{self, ScrubHost};
+use dataplane_partition::partition::maintenance::scrub::{self, ScrubHost};
 use dataplane_partition::partition::{Partition, PartitionIdentity};
 use sim_io::sim::{CrashKind, FaultPlan, FileFault, Shortage};
 

@@ -9,7 +9,7 @@ use control_api::image::MetadataImage;
 use control_api::message::Response;
 use controlplane::command::{MetaCommand, RegisteredBroker};
 use controlplane::meta::MetaState;
-use dataplane::partition::routes::PartitionKey;
+use dataplane::partition::placement::routes::PartitionKey;
 
 use crate::cluster::Processes;
 

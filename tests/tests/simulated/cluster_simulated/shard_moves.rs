@@ -7,7 +7,7 @@ use control_api::ids::{BrokerId, TopicId};
 use control_api::message::{ConfigResource, NewTopic};
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
-use dataplane::partition::routes::PartitionKey;
+use dataplane::partition::placement::routes::PartitionKey;
 use millrace_tests::cluster::broker::JournalOptions;
 use millrace_tests::cluster::by_id::Place;
 use millrace_tests::cluster::client::Client;

@@ -12,8 +12,8 @@ use dataplane::limits::{
 use dataplane::log::{LogShared, SpareSegments};
 use dataplane::metrics::Metrics;
 use dataplane::partition::EpochQuery;
-use dataplane::partition::lease::Lease;
-use dataplane::partition::routes::{PartitionKey, ShardId};
+use dataplane::partition::admission::lease::Lease;
+use dataplane::partition::placement::routes::{PartitionKey, ShardId};
 use dataplane::security::{Listener, Security};
 use dataplane::server::{Server, ServerParts};
 use dataplane::settings::ShardSettings;

@@ -1,4 +1,4 @@
-//! The scrub of one log, in steps of bounded size. `partition/scrub.rs` decides which log is next and how fast.
+//! The scrub of one log, in steps of bounded size. `partition/maintenance/scrub.rs` decides which log is next and how fast.
 
 use std::io;
 use std::ops::Range;

@@ -1,0 +1,122 @@
+//! Finds the records for which a topic has refused a batch, so that its producer can send the
+//! others again (KIP-467).
+
+use crate::io::ClockReading;
+use crate::log::record_stream::{RecordInfo, RecordStream};
+use crate::task::pace::Pace;
+use config_tables::topic_config::{TimestampType, TopicConfig};
+use std::ops::RangeInclusive;
+use wire::{BatchHeader, ErrorCode, NO_TIMESTAMP};
+
+/// The most records that one response names. It is librdkafka's `batch.num.messages`.
+pub const NAMED_RECORDS_MAX: usize = 10_000;
+
+/// What a topic requires of each record.
+pub(crate) struct RecordRules {
+    needs_key: bool,
+    /// `None` if the leader sets the timestamps.
+    timestamps: Option<RangeInclusive<i64>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
+    NoKey,
+    Timestamp {
+        found: i64,
+        min: i64,
+        max: i64,
+    },
+    /// Only the leader may mark a batch as LogAppendTime.
+    TimestampType,
+}
+
+pub struct BadRecord {
+    pub index: i32,
+    pub fault: Fault,
+}
+
+#[derive(Default)]
+pub struct BadRecords {
+    /// All or none of them, because clients take a record that is not named for valid.
+    pub named: Vec<BadRecord>,
+    count: usize,
+    has_bad_timestamp: bool,
+}
+
+/// `message.timestamp.before.max.ms` and `message.timestamp.after.max.ms` (KIP-937).
+#[inline]
+pub(crate) fn allowed_timestamps(config: &TopicConfig, clock: ClockReading) -> RangeInclusive<i64> {
+    let min = clock
+        .earliest_ms
+        .saturating_sub_unsigned(config.message_timestamp_before_max_ms);
+    min..=clock
+        .latest_ms
+        .saturating_add_unsigned(config.message_timestamp_after_max_ms)
+}
+
+impl RecordRules {
+    pub(crate) fn of(config: &TopicConfig, clock: ClockReading) -> Self {
+        RecordRules {
+            needs_key: config.compaction.is_some(),
+            timestamps: (config.message_timestamp_type == TimestampType::CreateTime)
+                .then(|| allowed_timestamps(config, clock)),
+        }
+    }
+
+    /// The batch must be well-formed.
+    pub(crate) async fn find(&self, header: &BatchHeader, payload: &[u8]) -> BadRecords {
+        let mut found = BadRecords::default();
+        let mut pace = Pace::default();
+        let Ok(mut records) = RecordStream::new(header, payload) else {
+            return found;
+        };
+        for index in 0..header.records_count {
+            pace.step().await;
+            let Ok(Some(record)) = records.next(|_| {}).await else {
+                return BadRecords::default();
+            };
+            if let Some(fault) = self.fault_of(header, &record) {
+                found.add(BadRecord { index, fault });
+            }
+        }
+        found
+    }
+
+    fn fault_of(&self, header: &BatchHeader, record: &RecordInfo) -> Option<Fault> {
+        if self.needs_key && !record.has_key {
+            return Some(Fault::NoKey);
+        }
+        match &self.timestamps {
+            Some(allowed) if record.timestamp != NO_TIMESTAMP => {
+                (!allowed.contains(&record.timestamp)).then(|| Fault::Timestamp {
+                    found: record.timestamp,
+                    min: *allowed.start(),
+                    max: *allowed.end(),
+                })
+            }
+            Some(_) | None => {
+                let claimed = header.attributes.timestamp_type();
+                (claimed == wire::TimestampType::LogAppendTime).then_some(Fault::TimestampType)
+            }
+        }
+    }
+}
+
+impl BadRecords {
+    /// As in Kafka, one bad timestamp decides the error of the batch.
+    pub fn error(&self) -> Option<ErrorCode> {
+        (self.count > 0).then_some(match self.has_bad_timestamp {
+            true => ErrorCode::InvalidTimestamp,
+            false => ErrorCode::InvalidRecord,
+        })
+    }
+
+    fn add(&mut self, record: BadRecord) {
+        self.count += 1;
+        self.has_bad_timestamp |= record.fault != Fault::NoKey;
+        match self.count <= NAMED_RECORDS_MAX {
+            true => self.named.push(record),
+            false => self.named = Vec::new(),
+        }
+    }
+}
