@@ -16,8 +16,8 @@ use self::partition::{Phase, RUNS_GUARANTEED, SharePartition};
 use self::store::{Confirmation, Store, WAIT_MS_MAX};
 use crate::io::Io;
 use crate::messages::share::{
-    Ack, Delivery, FetchLimit, Holder, PartitionFetch, Progress, ShareOperation, ShareReply,
-    ShareRequest,
+    Ack, Delivery, FetchLimit, Holder, PartitionFetch, Progress, ReleaseScope, ShareOperation,
+    ShareReply, ShareRequest,
 };
 use crate::partition::placement::routes::{PartitionKey, ShardId};
 use crate::shard::Shard;
@@ -121,9 +121,9 @@ impl<I: Io> Shares<I> {
                     pace.steps(STEPS_PER_PARTITION).await;
                 }
             }
-            ShareOperation::Release(keys) => {
+            ShareOperation::Release(keys, scope) => {
                 for key in keys {
-                    begun.push(self.release(&group, key, &holder));
+                    begun.push(self.release(&group, key, &holder, scope));
                     pace.steps(STEPS_PER_PARTITION).await;
                 }
             }
@@ -255,9 +255,10 @@ impl<I: Io> Shares<I> {
         group: &Arc<str>,
         key: PartitionKey,
         holder: &Holder,
+        scope: ReleaseScope,
     ) -> Result<Unconfirmed<I>, ErrorCode> {
         let partition = self.find_ready(group, key)?;
-        partition.change(|window, config| window.release(holder, config));
+        partition.change(|window, config| window.release(holder, scope, config));
         let is_stored = partition.window().unstored_version().is_none();
         Ok(match is_stored {
             true => Unconfirmed {

@@ -69,7 +69,7 @@ impl Destination {
             kinds: Kinds::NONE,
             ..source_work.habits
         };
-        let work = Work::new(habits, cluster.control.clone());
+        let work = Work::new(habits, &cluster);
         let destination = Destination {
             cluster,
             troubles: Troubles::default(),

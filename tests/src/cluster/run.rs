@@ -141,7 +141,7 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
         habits.keeps_topics = true;
         habits.records_pause_ms_max = RECYCLING_PAUSE_MS_MAX * producers;
     }
-    let work = Work::new(habits, cluster.control.clone());
+    let work = Work::new(habits, &cluster);
     witness(&cluster, &work);
     work.start(cluster.customer(), workload::administer);
     work.start(cluster.customer(), operator::operate);

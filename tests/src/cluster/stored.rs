@@ -12,7 +12,7 @@ use wire::{Batch, Records};
 use super::broker::DATA;
 use super::by_id::Place;
 use super::client::{Produced, records_of};
-use super::{Cluster, host};
+use super::{Cluster, Processes, host};
 use crate::batches;
 use crate::sim::SimIo;
 
@@ -153,7 +153,15 @@ pub fn files(cluster: &Cluster, broker: BrokerId, place: &Place, extension: &str
 
 /// The replica as the broker's latest process has it open, or had when it ended.
 pub fn replica(cluster: &Cluster, broker: BrokerId, place: &Place) -> Option<Rc<Partition<SimIo>>> {
-    let shards = cluster.processes.borrow()[&broker].shards.clone();
+    replica_in(&cluster.processes, broker, place)
+}
+
+pub fn replica_in(
+    processes: &Processes,
+    broker: BrokerId,
+    place: &Place,
+) -> Option<Rc<Partition<SimIo>>> {
+    let shards = processes.borrow()[&broker].shards.clone();
     let shards = shards.borrow();
     let mut open = shards.iter().flat_map(|one| one.shard.open_partitions());
     let directory = directory(place);

@@ -22,6 +22,7 @@ use super::coverage::Effect;
 use super::customer::{Customer, Leader};
 use super::keyed::{self, Label};
 use super::kinds::{Kind, Kinds};
+use super::{Cluster, Processes};
 
 const RETRY_MS_MAX: u64 = 40;
 /// Between two reads of a consumer.
@@ -65,6 +66,7 @@ pub struct Work {
     pub shares: Shares,
     pub(crate) availability: Availability,
     pub control: Rc<RefCell<ControlPlane>>,
+    pub(crate) processes: Processes,
     pub stop: Cell<bool>,
     resting: Cell<bool>,
     /// There is work again.
@@ -74,14 +76,15 @@ pub struct Work {
 }
 
 impl Work {
-    pub fn new(habits: Habits, control: Rc<RefCell<ControlPlane>>) -> Rc<Work> {
+    pub fn new(habits: Habits, cluster: &Cluster) -> Rc<Work> {
         Rc::new(Work {
             habits,
             records: Records::default(),
             transactions: Transactions::default(),
             shares: Shares::default(),
             availability: Availability::default(),
-            control,
+            control: cluster.control.clone(),
+            processes: cluster.processes.clone(),
             stop: Cell::new(false),
             resting: Cell::new(false),
             woken: Event::default(),

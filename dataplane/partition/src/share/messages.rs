@@ -1,7 +1,7 @@
 //! What the shard of a share session asks the shards that lead its partitions (KIP-932).
 
 use crate::io::Instant;
-use crate::partition::placement::routes::PartitionKey;
+use crate::partition::placement::routes::{PartitionKey, ShardId};
 use crate::partition::reading::fetch::ReadLimit;
 use crate::partition::reading::fetch_watch::Watch;
 use crate::partition::reading::response_memory::KeptRecords;
@@ -19,15 +19,24 @@ pub struct ShareRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
     pub member: Arc<str>,
-    /// When its session was opened.
+    /// When its session was opened, and where.
     pub session: Instant,
+    pub shard: ShardId,
+}
+
+/// Whose locks end with a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReleaseScope {
+    /// Only its own. A request that the member has abandoned may have opened it after the live one.
+    Session,
+    /// Also those of the member's earlier sessions, because the member has asked to close it.
+    Member,
 }
 
 pub enum ShareOperation {
     Acknowledge(Vec<(PartitionKey, Vec<Ack>)>),
     Fetch(Vec<PartitionFetch>, FetchLimit),
-    /// Releases the locks of the session, and of the member's earlier sessions.
-    Release(Vec<PartitionKey>),
+    Release(Vec<PartitionKey>, ReleaseScope),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

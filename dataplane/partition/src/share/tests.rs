@@ -1,9 +1,10 @@
 //! The window and the acquisition rules, by example and against a model with one entry per offset.
 
 use super::acquisition::{Acquisition, BatchKind, ReadBatch, offsets_to_read};
-use super::messages::{Ack, AckKind, FetchLimit, Holder};
+use super::messages::{Ack, AckKind, FetchLimit, Holder, ReleaseScope};
 use super::window::Window;
 use crate::io::Instant;
+use crate::partition::placement::routes::ShardId;
 use crate::partition::reading::fetch::ReadLimit;
 use config_tables::share_config::ShareConfig;
 use control_api::share_delta::{self, DeltaBase};
@@ -22,6 +23,7 @@ fn holder(member: &str) -> Holder {
     Holder {
         member: member.into(),
         session: Instant(1),
+        shard: ShardId(0),
     }
 }
 
@@ -108,7 +110,9 @@ fn a_poison_record_gets_its_last_delivery_alone() {
     let mut deliveries = Vec::new();
     for _ in 0..6 {
         deliveries.extend(queue.fetch("a", 500, false));
-        queue.window.release(&holder("a"), &queue.config);
+        queue
+            .window
+            .release(&holder("a"), ReleaseScope::Session, &queue.config);
         queue.store();
     }
     assert_eq!(
@@ -155,10 +159,34 @@ fn acknowledgements_apply_together_or_not_at_all() {
 }
 
 #[test]
+fn a_lost_session_that_was_opened_late_keeps_the_locks_of_the_live_one() {
+    let mut queue = Queue::new(&[(3, BatchKind::Records)], &[]);
+    assert_eq!(queue.fetch("a", 3, false), [(0..3, 1)]);
+    let late = Holder {
+        session: Instant(2),
+        ..holder("a")
+    };
+    queue
+        .window
+        .release(&late, ReleaseScope::Session, &queue.config);
+    queue.store();
+    assert_eq!(queue.fetch("b", 3, false), []);
+    queue
+        .window
+        .release(&late, ReleaseScope::Member, &queue.config);
+    queue.store();
+    assert_eq!(queue.fetch("b", 3, false), [(0..3, 2)]);
+}
+
+#[test]
 fn a_deleted_record_is_skipped_as_soon_as_its_lock_ends() {
     let lock_ends: [fn(&mut Queue); 3] = [
         |queue| queue.ack("a", &[(0..3, AckKind::Release)]).unwrap(),
-        |queue| queue.window.release(&holder("a"), &queue.config),
+        |queue| {
+            queue
+                .window
+                .release(&holder("a"), ReleaseScope::Session, &queue.config)
+        },
         |queue| _ = queue.window.expire(Instant(u64::MAX), &queue.config),
     ];
     for end_lock in lock_ends {
@@ -262,7 +290,9 @@ fn random_histories_finish_every_record_once_in_a_bounded_window() {
                     held.clear();
                 }
                 1 => {
-                    queue.window.release(&holder(member), &queue.config);
+                    queue
+                        .window
+                        .release(&holder(member), ReleaseScope::Session, &queue.config);
                     held.retain(|_, it| *it != member);
                 }
                 2..10 => {

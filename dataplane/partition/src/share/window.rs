@@ -9,7 +9,7 @@
 //! ```
 //! Runs of offsets in the same state cover `start..end` without gaps. Each change of the stored form raises the version.
 
-use super::messages::{Ack, AckKind, Acquired, Holder};
+use super::messages::{Ack, AckKind, Acquired, Holder, ReleaseScope};
 use crate::io::Instant;
 use config_tables::share_config::ShareConfig;
 use control_api::share::{DeadLetterCause, DeliveryState, RangeStatus, StoredRange};
@@ -247,12 +247,15 @@ impl Window {
     }
 
     /// Ends the locks of a closed session. The delivery counts, because the record may have crashed the member (KAFKA-19972).
-    pub fn release(&mut self, closed: &Holder, config: &ShareConfig) {
+    pub fn release(&mut self, closed: &Holder, scope: ReleaseScope, config: &ShareConfig) {
         let next = State::Available {
             version: self.version + 1,
         };
-        self.unlock(next, config, |holder, _| {
-            holder.member == closed.member && holder.session <= closed.session
+        self.unlock(next, config, |holder, _| match scope {
+            ReleaseScope::Session => holder == closed,
+            ReleaseScope::Member => {
+                holder.member == closed.member && holder.session <= closed.session
+            }
         });
     }
 

@@ -2,7 +2,9 @@
 
 use crate::handlers::staleness::Staleness;
 use crate::io::Io;
-use crate::messages::share::{Delivery, Holder, ShareOperation, ShareReply, ShareRequest};
+use crate::messages::share::{
+    Delivery, Holder, ReleaseScope, ShareOperation, ShareReply, ShareRequest,
+};
 use crate::partition::placement::routes::{PartitionKey, ShardId};
 use crate::request::access::Access;
 use crate::shard::{Shard, internal_client};
@@ -35,7 +37,7 @@ impl Caller {
         let count = match &operation {
             ShareOperation::Acknowledge(partitions) => partitions.len(),
             ShareOperation::Fetch(partitions, _) => partitions.len(),
-            ShareOperation::Release(keys) => keys.len(),
+            ShareOperation::Release(keys, _) => keys.len(),
         };
         let request = ShareRequest {
             group: self.group.clone(),
@@ -49,7 +51,12 @@ impl Caller {
     }
 
     /// Locks that this fails to release expire.
-    pub(crate) async fn release<I: Io>(&self, shard: &Shard<I>, keys: Vec<PartitionKey>) {
+    pub(crate) async fn release<I: Io>(
+        &self,
+        shard: &Shard<I>,
+        keys: Vec<PartitionKey>,
+        scope: ReleaseScope,
+    ) {
         let mut by_owner: BTreeMap<ShardId, Vec<PartitionKey>> = BTreeMap::new();
         for key in keys {
             if let Ok(owner) = internal_client::owner_of(shard, key) {
@@ -58,7 +65,8 @@ impl Caller {
         }
         let mut sent = Vec::new();
         for (owner, keys) in by_owner {
-            sent.push(self.send(shard, owner, ShareOperation::Release(keys)).await);
+            let release = ShareOperation::Release(keys, scope);
+            sent.push(self.send(shard, owner, release).await);
         }
         for pending in sent {
             pending.results().await;

@@ -5,7 +5,7 @@ use super::slots::Slots;
 use crate::handlers::groups::{self, NAME_BYTES_MAX};
 use crate::io::{Charge, Instant, Io, MemoryBudget};
 use crate::messages::roster::Refusal;
-use crate::messages::share::Holder;
+use crate::messages::share::{Holder, ReleaseScope};
 use crate::request::context::{Peer, RequestContext};
 use crate::shard::Shard;
 use crate::share::config::ConfigCache;
@@ -86,14 +86,14 @@ impl ShareSessions {
         }
     }
 
-    /// Replaces the member's session, if it has one. The locks stay.
+    /// Replaces the member's session, if it has one, and takes over its locks.
     pub(crate) fn open<I: Io>(
         &self,
         shard: &Shard<I>,
         peer: &Peer,
         key: SessionKey,
     ) -> Result<InUse, ErrorCode> {
-        self.remove(&key);
+        let inherited = self.remove(&key).map(|it| it.caller.holder.clone());
         let (config, count) = (
             ConfigCache::default(),
             shard.metrics.families.share.sessions.clone(),
@@ -107,10 +107,11 @@ impl ShareSessions {
         count.inc();
         self.last_opened
             .set(shard.io.now().max(self.last_opened.get().after_nanos(1)));
-        let holder = Holder {
+        let holder = inherited.unwrap_or_else(|| Holder {
             member: key.1.clone(),
             session: self.last_opened.get(),
-        };
+            shard: shard.id,
+        });
         let session = Rc::new(Session {
             caller: Caller {
                 group: key.0.clone(),
@@ -172,22 +173,26 @@ impl ShareSessions {
         {
             return Ok(());
         }
-        self.close(shard, used).await;
+        self.end(shard, used, ReleaseScope::Session).await;
         Err(self.refuse(shard))
     }
 
+    /// At the member's request.
     pub(crate) async fn close<I: Io>(&self, shard: &Shard<I>, used: &InUse) {
+        self.end(shard, used, ReleaseScope::Member).await;
+    }
+
+    async fn end<I: Io>(&self, shard: &Shard<I>, used: &InUse, scope: ReleaseScope) {
         let caller = &used.session.caller;
         let key = (caller.group.clone(), caller.holder.member.clone());
-        if self
-            .sessions
-            .borrow()
-            .get(&key)
-            .is_some_and(|it| Rc::ptr_eq(it, &used.session))
-        {
-            self.remove(&key);
+        let current = self.sessions.borrow().get(&key).cloned();
+        match current {
+            Some(it) if Rc::ptr_eq(&it, &used.session) => drop(self.remove(&key)),
+            // That session has taken over the locks.
+            Some(it) if it.caller.holder == caller.holder => return,
+            Some(_) | None => {}
         }
-        caller.release(shard, used.slots.keys()).await;
+        caller.release(shard, used.slots.keys(), scope).await;
     }
 
     /// Closes the sessions that the connection has opened.
@@ -206,7 +211,7 @@ impl ShareSessions {
                 .unwrap_or_default();
             shard
                 .io
-                .spawn(async move { caller.release(&owner, keys).await });
+                .spawn(async move { caller.release(&owner, keys, ReleaseScope::Session).await });
         }
     }
 

@@ -20,7 +20,6 @@ pub const LOCKS_MAX: i64 = 100;
 pub const LOCK_MS: u64 = 15_000;
 /// The window may exceed its limit by one batch.
 const BATCH_RECORDS_MAX: i64 = 10;
-const PAUSE_MS_MAX: u64 = 5_000;
 
 /// What was true when a request was sent, or when its response arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,8 +59,6 @@ struct Partition {
     /// Offsets with the leader epochs of their records, whether or not the acceptance was confirmed.
     accepted: BTreeSet<(i64, i32)>,
     confirmed: BTreeMap<i64, Moment>,
-    /// When each member last gave up on a request that opens a session.
-    abandoned: BTreeMap<String, Instant>,
 }
 
 impl Shares {
@@ -94,14 +91,6 @@ impl Shares {
         });
     }
 
-    /// A paused broker may open that session after the member's next one. When it then notices the
-    /// closed connection, it releases all of the member's locks.
-    pub fn note_abandoned_opening(&self, place: &Place, member: &str, now: Instant) {
-        self.with(place, |partition| {
-            partition.abandoned.insert(member.to_owned(), now)
-        });
-    }
-
     /// Returns a description of a delivery to another member while one of these locks should have lasted. That is a fault if the
     /// session turns out to be alive.
     pub fn note_sent(&self, place: &Place, acks: &[(Hold, AckKind)]) -> Option<String> {
@@ -118,9 +107,7 @@ impl Shares {
                 // A response that arrives late may carry locks of the epoch of its request.
                 let is_same_epoch = requested.claim_epoch >= sent.claim_epoch
                     && received.claim_epoch == sent.claim_epoch;
-                let abandoned = partition.abandoned.get(&hold.member);
                 let is_rival = *other != hold.member
-                    && abandoned.is_none_or(|it| it.after_ms(PAUSE_MS_MAX) < sent.at)
                     && is_same_epoch
                     && received.at < sent.at.after_ms(LOCK_MS);
                 is_rival.then(|| {

@@ -1,7 +1,7 @@
 //! What share consumers do in a random history, and the check that the group has finished every record at the end.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 use control_api::calls::{Call, DescribeShares};
 use control_api::ids::TopicId;
@@ -10,6 +10,7 @@ use control_api::share::ShareSummary;
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
 use dataplane::messages::share::AckKind;
+use dataplane::partition::Partition;
 use wire::ErrorCode;
 
 use super::session::{self, CLOSING, GROUP, Reply, Session};
@@ -19,8 +20,10 @@ use crate::cluster::checks::share::{DELIVERIES_MAX, Hold, LOCK_MS, LOCKS_MAX, Mo
 use crate::cluster::client::Produced;
 use crate::cluster::coverage::Effect;
 use crate::cluster::customer::Customer;
+use crate::cluster::stored;
 use crate::cluster::transactional::{RecordId, is_marker};
 use crate::cluster::workload::Work;
+use crate::sim::SimIo;
 
 const CONSUMERS: usize = 4;
 const PAUSE_MS_MAX: u64 = 60;
@@ -123,15 +126,24 @@ fn summary(work: &Work, customer: &Customer, place: &Place) -> Option<ShareSumma
         .find(|it| it.partition == (place.id, place.partition as u32))
 }
 
-fn moment(work: &Work, customer: &Customer, place: &Place) -> Moment {
+/// `serving` is the replica that the request goes to. Its log start only rises while it is open.
+fn moment(
+    work: &Work,
+    customer: &Customer,
+    place: &Place,
+    serving: &Weak<Partition<SimIo>>,
+) -> Moment {
     let summary = summary(work, customer, place);
     let start = summary.map_or(-1, |it| it.start);
-    let deleted_before = work.records.log_start(place, |it| it.highest_possible());
+    let log_start = serving.upgrade().map(|it| it.earliest_offset().0);
+    let deleted_before =
+        log_start.or_else(|| work.records.log_start(place, |it| it.highest_possible()));
     Moment {
         at: customer.io.now(),
         claim_epoch: summary.map_or(-1, |it| it.leader_epoch),
         start,
-        // A deleted record that is still locked holds back the start, but not the window.
+        // The window does not count from the stored start: a deleted record that is still locked
+        // holds back that start, but not the window.
         window_start_max: match deleted_before.filter(|it| *it > start) {
             Some(offset) => offset.saturating_add(summary.map_or(0, |it| it.finished)),
             None => start,
@@ -177,7 +189,9 @@ async fn consume(work: &Work, customer: &mut Customer, member: &str, place: &Pla
             _ => AckKind::Accept,
         };
         let acks = Vec::from_iter(acked.iter().map(|(offset, hold)| (*offset, kind(hold))));
-        let sent = moment(work, customer, place);
+        let serving = stored::replica_in(&work.processes, leader.broker, place)
+            .map_or_else(Weak::new, |it| Rc::downgrade(&it));
+        let sent = moment(work, customer, place, &serving);
         let holds = Vec::from_iter(acked.into_values().zip(acks.iter().map(|(_, kind)| *kind)));
         let rival = work.shares.note_sent(place, &holds);
         session.epoch = if is_last { CLOSING } else { session.epoch };
@@ -190,15 +204,11 @@ async fn consume(work: &Work, customer: &mut Customer, member: &str, place: &Pla
             false => session.fetch(customer, &acks, records_max, is_strict).await,
         };
         let Some(reply) = reply else {
-            if step == 1 {
-                work.shares
-                    .note_abandoned_opening(place, member, customer.io.now());
-            }
             return customer.forget(place);
         };
         // The session is alive, so its locks were.
         assert_eq!(rival, None, "{member} held the record");
-        let received = moment(work, customer, place);
+        let received = moment(work, customer, place, &serving);
         if reply.ack_error == 0 && !holds.is_empty() {
             work.shares.note_confirmed(place, &holds, received);
             work.records.coverage.count(Effect::ShareAcknowledged);
@@ -260,7 +270,7 @@ pub fn check(cluster: &Cluster, work: &Work) {
         loop {
             epoch = cluster.run(heartbeat(work, &mut customer, epoch));
             cluster.run(consume(work, &mut customer, "last", &place));
-            let now = moment(work, &customer, &place);
+            let now = moment(work, &customer, &place, &Weak::new());
             if now.start >= end
                 && now.claim_epoch == cluster.partition(&place).unwrap().leader_epoch.0
             {

@@ -70,7 +70,7 @@ impl Rig {
             keeps_topics: true,
             kinds: Kinds::NONE,
         };
-        let work = Work::new(habits, cluster.control.clone());
+        let work = Work::new(habits, &cluster);
         cluster.run(workload::create_input(&work, &cluster.customer()));
         let configs = [&[("min.insync.replicas", "2")], configs].concat();
         let place = create_topic(&cluster, &work, 1, &[1, 2, 3], &configs);
