@@ -2,6 +2,9 @@
 //!
 //! [`Partition`] changes roles, appends and reads. Everything else is a part, such as [`Partition::leader`] or [`Partition::compaction`],
 //! which borrows the log, the [`Leadership`] and its own state. A part's state is private to its module.
+//!
+//! The parts are grouped by role. A batch passes [`admission`], is appended by [`leader`], is
+//! copied by [`follower`], and is served by [`reading`].
 
 pub mod admission;
 mod errors;

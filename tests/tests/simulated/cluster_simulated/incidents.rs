@@ -225,8 +225,6 @@ fn the_isr_stays_if_most_replicas_are_slow_or_all_are_needed() {
                 let write_ms = 80;
                 let broker = BrokerId(*broker);
                 PartialFault::SlowDisk { broker, write_ms }.set(&rig.cluster, true);
-                // One disk that stalls for seconds is much slower than its peers, and rightly leaves.
-                rig.cluster.simulation.steady_disk(&host(broker));
             }
             let record = rig.record();
             write_for(&mut rig, 20_000, -1);

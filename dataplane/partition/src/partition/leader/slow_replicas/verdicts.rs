@@ -11,8 +11,11 @@ const PEER_FACTOR: u64 = 5;
 /// A replica that works off its backlog at this rate is saturated, not slow. Its peers may be
 /// nearly as busy, because all of the queue forms at the bottleneck.
 const HEALTHY_BYTES_PER_MS: u64 = 16 << 10;
-/// A broker is slow once this many of the last eight comparisons say so.
-const SLOW_REVIEWS_MIN: u32 = 5;
+/// A broker is slow once five eighths of its last comparisons say so. They are at least this many.
+const REVIEWS_MIN: u32 = 8;
+/// Slow disks also stall for longer. With one comparison for each so many milliseconds that the
+/// peers take, the comparisons span a hundred writes, so a few stalls are no majority.
+const PEER_MS_PER_REVIEW: u64 = 5;
 /// It may return after this long without such a comparison. Each relapse doubles the time.
 const QUIET_MS_MIN: u64 = 10_000;
 const QUIET_MS_MAX: u64 = 320_000;
@@ -34,11 +37,17 @@ pub struct Verdicts(BTreeMap<BrokerId, History>);
 #[derive(Default)]
 struct History {
     /// One bit for each of the last comparisons, set if the broker was slow.
-    recent: u8,
+    recent: u32,
     last_slow: Instant,
     is_slow: bool,
     excluded_until: Instant,
     quiet_ms: u64,
+}
+
+impl History {
+    fn slow_among(&self, reviews: u32) -> u32 {
+        (self.recent << (u32::BITS - reviews)).count_ones()
+    }
 }
 
 impl Verdicts {
@@ -86,13 +95,14 @@ impl Verdicts {
         let history = self.0.entry(broker).or_default();
         history.recent = history.recent << 1 | 1;
         history.last_slow = now;
-        let slow_reviews = history.recent.count_ones();
-        if !history.is_slow && slow_reviews >= SLOW_REVIEWS_MIN {
+        let reviews = waits.peers_ms / waits.samples.max(1) / PEER_MS_PER_REVIEW;
+        let reviews = reviews.clamp(REVIEWS_MIN.into(), u32::BITS.into()) as u32;
+        if !history.is_slow && 8 * history.slow_among(reviews) >= 5 * reviews {
             history.is_slow = true;
             history.quiet_ms = (2 * history.quiet_ms).clamp(QUIET_MS_MIN, QUIET_MS_MAX);
         }
         // Healthy disks have single slow moments too.
-        if history.is_slow && slow_reviews > 1 {
+        if history.is_slow && history.slow_among(REVIEWS_MIN) > 1 {
             history.excluded_until = now.after_ms(history.quiet_ms);
         } else if is_excluded && !history.is_slow {
             self.begin_probation(broker, now);
@@ -145,6 +155,14 @@ mod tests {
         assert!(!run([200, 0].repeat(50), 5, 0).contains(&true));
         assert!(!run([900; 100], 200, 0).contains(&true));
         assert!(!run([900; 100], 5, 32 << 20).contains(&true));
+    }
+
+    #[test]
+    fn beside_slow_peers_a_difference_must_last_longer() {
+        let stalls = [vec![2_400; 6], vec![80; 10]].concat();
+        assert!(!run(stalls.repeat(5), 80, 0).contains(&true));
+        let lasting = run([2_400; 10], 80, 0);
+        assert_eq!(lasting.iter().position(|it| *it), Some(9));
     }
 
     #[test]
