@@ -177,7 +177,7 @@ impl<I: Io> Copier<I> {
         let rate = u128::from(mirror.map_or(0, |it| it.bytes_per_second));
         let share = (rate * self.cursors.len() as u128).div_ceil(total.max(1)) as u64;
         if self.exchange.bytes_per_second.replace(share) != share {
-            self.exchange.next_fetch.set(Instant(0));
+            self.exchange.bucket.reset();
         }
     }
 

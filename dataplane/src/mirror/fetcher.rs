@@ -7,6 +7,7 @@ use super::source::Source;
 use crate::io::{Instant, Io};
 use crate::partition::placement::routes::PartitionKey;
 use crate::task::pace::Pace;
+use crate::task::token_bucket::{TokenBucket, transfer_nanos};
 use anyhow::{Context, Result, ensure};
 use control_api::ids::TopicId;
 use control_api::mirror::StopReason;
@@ -43,8 +44,7 @@ pub(super) struct Exchange<I: Io> {
     pub(super) retirements: Cell<u64>,
     /// This shard's share of the rate limit. 0 is no limit.
     pub(super) bytes_per_second: Cell<u64>,
-    /// When the bytes so far are paid for.
-    pub(super) next_fetch: Cell<Instant>,
+    pub(super) bucket: TokenBucket,
 }
 
 impl<I: Io> Default for Exchange<I> {
@@ -55,7 +55,7 @@ impl<I: Io> Default for Exchange<I> {
             failure: Cell::new(None),
             retirements: Cell::new(0),
             bytes_per_second: Cell::new(0),
-            next_fetch: Cell::default(),
+            bucket: TokenBucket::default(),
         }
     }
 }
@@ -124,7 +124,7 @@ impl<I: Io> Fetcher<I> {
             if self.cursors.is_empty() || self.source.has_ended() {
                 return Ok(());
             }
-            let next_fetch = self.exchange.next_fetch.get();
+            let next_fetch = self.exchange.bucket.paid_at();
             if io.now() < next_fetch {
                 io.sleep_until(next_fetch.min(io.now().after_ms(PAUSE_STEP_MS)))
                     .await;
@@ -276,13 +276,8 @@ impl<I: Io> Fetcher<I> {
     }
 
     fn charge(&self, bytes: usize, sent: Instant) {
-        if let Some(nanos) =
-            (bytes as u64 * 1_000_000_000).checked_div(self.exchange.bytes_per_second.get())
-        {
-            self.exchange
-                .next_fetch
-                .update(|it| it.max(sent).after_nanos(nanos));
-        }
+        let cost_nanos = transfer_nanos(bytes as u64, self.exchange.bytes_per_second.get());
+        self.exchange.bucket.charge(cost_nanos, sent);
     }
 
     fn encode(

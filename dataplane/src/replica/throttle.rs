@@ -15,7 +15,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use config_tables::balancer::BalancerConfig;
@@ -27,6 +26,8 @@ use crate::io::{Instant, Io};
 use crate::limits::REPLICA_BYTES_PER_TURN_MAX;
 use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
+use crate::task::rate::Rate;
+use crate::task::token_bucket::transfer_nanos;
 
 /// A bucket saves up at most this much unused time. It makes up for late timers and for the time that a read takes.
 const BURST_NANOS: u64 = 100_000_000;
@@ -42,7 +43,7 @@ enum Limiter {
     Balancer,
 }
 
-type Buckets = Arc<[Bucket; 2]>;
+type Buckets = [Rate; 2];
 
 /// The token buckets of one broker. Clones share them.
 #[derive(Clone, Default)]
@@ -179,17 +180,17 @@ impl Throttle {
     /// When the next bytes may be sent.
     pub(super) fn free_at(&self, rates: Rates, now: Instant) -> Instant {
         let times = self.limited(rates);
-        let times = times.map(|(bucket, rate)| bucket.free_at(rate, now));
+        let times = times.map(|(bucket, rate)| free_at(bucket, rate, now));
         times.max().unwrap_or(now)
     }
 
     pub(super) fn record(&self, rates: Rates, bytes: usize, now: Instant) {
         for (bucket, rate) in self.limited(rates) {
-            bucket.record(bytes, rate, now);
+            record(bucket, bytes, rate, now);
         }
     }
 
-    fn limited(&self, rates: Rates) -> impl Iterator<Item = (&Bucket, u64)> {
+    fn limited(&self, rates: Rates) -> impl Iterator<Item = (&Rate, u64)> {
         let sides = self.buckets.iter().zip(rates.0);
         sides.filter_map(move |(buckets, rate)| Some((&buckets[rates.1 as usize], rate?)))
     }
@@ -238,43 +239,17 @@ fn configured_rate(image: &MetadataImage, broker: BrokerId, name: &str) -> Optio
     Some(rate.max(1))
 }
 
-/// A token bucket, stored as the time at which the bytes sent so far are paid for. Shards that check it at once may each send one read
-/// too early; the wait that follows is longer by as much.
-#[derive(Default)]
-struct Bucket {
-    paid_at: AtomicU64,
-    /// The rate at which `paid_at` was computed.
-    rate: AtomicU64,
+/// Shards that check a limit at once may each send one read too early. The wait that follows is
+/// longer by as much.
+fn free_at(limit: &Rate, rate: u64, now: Instant) -> Instant {
+    limit.set(now, rate);
+    limit.bucket().paid_at()
 }
 
-impl Bucket {
-    fn free_at(&self, rate: u64, now: Instant) -> Instant {
-        let old_rate = self.rate.swap(rate, Ordering::Relaxed);
-        if old_rate != rate {
-            self.update(|paid_at| match paid_at.nanos_since(now) {
-                0 => paid_at,
-                owed => now.after_nanos(scaled(owed, old_rate, rate)),
-            });
-        }
-        Instant(self.paid_at.load(Ordering::Relaxed))
-    }
-
-    fn record(&self, bytes: usize, rate: u64, now: Instant) {
-        let earliest = Instant(now.0.saturating_sub(BURST_NANOS));
-        let nanos = scaled(bytes as u64, 1_000_000_000, rate);
-        self.update(|paid_at| paid_at.max(earliest).after_nanos(nanos));
-    }
-
-    fn update(&self, change: impl Fn(Instant) -> Instant) {
-        let change = |paid_at| Some(change(Instant(paid_at)).0);
-        // The closure always returns a value, so the update cannot fail.
-        let _ = (self.paid_at).fetch_update(Ordering::Relaxed, Ordering::Relaxed, change);
-    }
-}
-
-fn scaled(value: u64, numerator: u64, denominator: u64) -> u64 {
-    let scaled = u128::from(value) * u128::from(numerator) / u128::from(denominator);
-    u64::try_from(scaled).unwrap_or(u64::MAX)
+fn record(limit: &Rate, bytes: usize, rate: u64, now: Instant) {
+    let earliest = Instant(now.0.saturating_sub(BURST_NANOS));
+    let cost_nanos = transfer_nanos(bytes as u64, rate);
+    limit.bucket().charge(cost_nanos, earliest);
 }
 
 #[cfg(test)]
@@ -288,11 +263,11 @@ mod tests {
     #[test]
     fn late_wake_ups_do_not_lower_the_rate() {
         const RATE: u64 = 1_000_000;
-        let bucket = Bucket::default();
+        let bucket = Rate::default();
         let mut sent = 0;
         for now in (5_000..15_000).step_by(30).map(at) {
-            if bucket.free_at(RATE, now) <= now {
-                bucket.record(100_000, RATE, now);
+            if free_at(&bucket, RATE, now) <= now {
+                record(&bucket, 100_000, RATE, now);
                 sent += 100_000;
             }
         }
@@ -301,12 +276,12 @@ mod tests {
 
     #[test]
     fn bytes_that_are_still_owed_are_paid_at_the_new_rate() {
-        let (bucket, now) = (Bucket::default(), at(0));
-        assert_eq!(bucket.free_at(1, now), now);
-        bucket.record(1_000, 1, now);
-        assert_eq!(bucket.free_at(1, now), at(1_000_000));
-        assert_eq!(bucket.free_at(500, now), at(2_000));
-        assert_eq!(bucket.free_at(250, at(1_000)), at(3_000));
+        let (bucket, now) = (Rate::default(), at(0));
+        assert_eq!(free_at(&bucket, 1, now), now);
+        record(&bucket, 1_000, 1, now);
+        assert_eq!(free_at(&bucket, 1, now), at(1_000_000));
+        assert_eq!(free_at(&bucket, 500, now), at(2_000));
+        assert_eq!(free_at(&bucket, 250, at(1_000)), at(3_000));
     }
 
     #[test]

@@ -10,5 +10,7 @@ pub mod line;
 pub mod log_limit;
 pub mod owner;
 pub mod pace;
+pub mod rate;
 pub mod select;
+pub mod token_bucket;
 pub mod turns;

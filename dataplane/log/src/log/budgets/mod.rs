@@ -4,13 +4,12 @@
 //! core. These budgets are atomic counters: no shard takes a lock or is woken by another.
 
 pub mod key_maps;
-pub mod rate;
 pub mod remote_memory;
 
 use self::key_maps::KeyMapMemory;
-use self::rate::Rate;
 use self::remote_memory::RemoteMemory;
 use crate::limits::Budgets;
+use crate::task::rate::Rate;
 
 /// Clones are handles to the same budgets.
 #[derive(Clone)]

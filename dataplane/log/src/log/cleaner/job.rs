@@ -8,6 +8,7 @@ use crate::log::cleaner::types::{CleanError, PassStats};
 use crate::log::handle::Log;
 use crate::log::segments::segment::remove_segment_file;
 use crate::log::state::{Lifecycle, LogState};
+use crate::task::token_bucket::transfer_nanos;
 
 /// A throttled job checks this often whether it was cancelled or its rate has changed.
 const THROTTLE_SLICES_PER_SECOND: u64 = 10;
@@ -123,8 +124,7 @@ impl<I: Io> Job<I> {
                 rate => rate,
             };
             let slice = bytes.min(rate.div_ceil(THROTTLE_SLICES_PER_SECOND));
-            let nanos = u128::from(slice) * 1_000_000_000 / u128::from(rate);
-            let end = io.now().after_nanos(nanos as u64);
+            let end = io.now().after_nanos(transfer_nanos(slice, rate));
             if limit != u64::MAX {
                 self.wait_for_other_shards(limit, slice).await?;
             }

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use crate::io::objects::{Cause, Encode, ObjectStore, StoreError, StoreFuture};
 use crate::io::{Instant, Io, Slice};
 use crate::log::budgets::BrokerBudgets;
-use crate::log::budgets::rate::Rate;
 use crate::metrics::tiering::TieringMetrics;
 use crate::task::log_limit::LogLimit;
+use crate::task::rate::Rate;
 use crate::task::select;
 
 /// For a request with all the retries of its client.

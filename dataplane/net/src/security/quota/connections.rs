@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use control_api::image::MetadataImage;
 use control_api::security::quota::QuotaKey;
 
-use super::buckets::{BucketTable, SECOND_NANOS, cost_nanos};
+use super::buckets::{BucketTable, DEBT_NANOS_MAX, SECOND_NANOS, cost_nanos};
 use super::connection_settings::{CONNECTIONS, CONNECTIONS_PER_IP, ConnectionSettings};
 use super::precedence::QuotaMap;
 use crate::io::Instant;
@@ -165,7 +165,7 @@ impl State {
                 metrics.refused.ip_rate.inc();
                 return Err(QuotaKey::ConnectionCreationRate.name());
             }
-            bucket.charge(cost, now);
+            bucket.charge_up_to(cost, DEBT_NANOS_MAX, now);
         }
         Ok(())
     }
@@ -183,7 +183,8 @@ impl State {
         };
         let table = &self.rates.get_or_insert_default().configured;
         let bucket = table.bucket(table.key((listener, rate)), now, metrics);
-        let debt_nanos = bucket.charge(cost_nanos(1, f64::from(rate)), now);
+        let cost = cost_nanos(1, f64::from(rate));
+        let debt_nanos = bucket.charge_up_to(cost, DEBT_NANOS_MAX, now);
         debt_nanos.saturating_sub(BURST_NANOS).min(PAUSE_NANOS_MAX)
     }
 

@@ -20,7 +20,8 @@ use control_api::security::quota::QuotaKey;
 use crate::io::Instant;
 use crate::metrics::quotas::{QuotaMetrics, ThrottleMetrics};
 use crate::security::principal::Principal;
-use buckets::{Bucket, BucketKey, BucketTable, DEBT_NANOS_MAX, SECOND_NANOS, cost_nanos};
+use crate::task::token_bucket::TokenBucket;
+use buckets::{BucketKey, BucketTable, DEBT_NANOS_MAX, SECOND_NANOS, cost_nanos};
 use precedence::QuotaMap;
 
 pub use connections::{Admission, ConnectionLimits, ConnectionPermit};
@@ -228,7 +229,7 @@ impl Quotas {
         })
     }
 
-    fn bucket(&self, limit: Limit, now: Instant, metrics: &QuotaMetrics) -> &Bucket {
+    fn bucket(&self, limit: Limit, now: Instant, metrics: &QuotaMetrics) -> &TokenBucket {
         let table = self.table(limit.is_for_any_client_id);
         table.bucket(limit.bucket, now, metrics)
     }

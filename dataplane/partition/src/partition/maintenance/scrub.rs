@@ -12,6 +12,7 @@ use crate::log::{Offset, ReadError, ScrubCursor};
 use crate::metrics::corruption::CorruptionMetrics;
 use crate::partition::Partition;
 use crate::partition::maintenance::worklist::Task;
+use crate::task::token_bucket::transfer_nanos;
 
 /// How often the rate is read while the scrub waits, and how often the metrics are published.
 const TICK_MS: u64 = 1000;
@@ -194,8 +195,7 @@ impl<I: Io> Scrub<I> {
         loop {
             let rate = self.host.bytes_per_second();
             if bytes <= rate {
-                let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(rate.max(1));
-                let deadline = self.io.now().after_nanos(nanos as u64);
+                let deadline = self.io.now().after_nanos(transfer_nanos(bytes, rate));
                 return self.io.sleep_until(deadline).await;
             }
             bytes -= rate;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use crate::io::{Instant, Io};
+use crate::task::token_bucket::{TokenBucket, transfer_nanos};
 
 /// A request that waits notices a new rate after this long.
 const REVIEW_MS: u64 = 1_000;
-const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// A request may start once those before it are paid for. Clones are handles to the same limit.
 #[derive(Clone, Default)]
@@ -19,13 +19,12 @@ struct Account {
     bytes_per_second: AtomicU64,
     /// The sum of all charges. It may wrap around.
     charged_bytes: AtomicU64,
-    /// When they are paid for.
-    paid_at: AtomicU64,
+    bucket: TokenBucket,
 }
 
 /// A request's place in the queue.
 #[derive(Clone, Copy)]
-pub(crate) struct Ticket {
+pub struct Ticket {
     bytes_before: u64,
 }
 
@@ -34,11 +33,16 @@ impl Rate {
     pub fn set(&self, now: Instant, bytes_per_second: u64) {
         let before = self.0.bytes_per_second.swap(bytes_per_second, SeqCst);
         if before != bytes_per_second {
-            self.update_paid_at(now, |owed| scaled(owed, before, bytes_per_second));
+            self.0.bucket.rescale(before, bytes_per_second, now);
         }
     }
 
-    pub(crate) fn bytes_per_second(&self) -> usize {
+    /// For callers that allow a burst, and so do not queue.
+    pub fn bucket(&self) -> &TokenBucket {
+        &self.0.bucket
+    }
+
+    pub fn bytes_per_second(&self) -> usize {
         match self.0.bytes_per_second.load(SeqCst) {
             0 => usize::MAX,
             rate => rate as usize,
@@ -46,8 +50,8 @@ impl Rate {
     }
 
     /// Whether a request would have to wait now.
-    pub(crate) fn is_exhausted(&self, now: Instant) -> bool {
-        now.0 < self.0.paid_at.load(SeqCst)
+    pub fn is_exhausted(&self, now: Instant) -> bool {
+        now < self.0.bucket.paid_at()
     }
 
     pub async fn admit<I: Io>(&self, io: &I, bytes: usize) {
@@ -61,41 +65,32 @@ impl Rate {
     }
 
     /// `None` if the request may start at once.
-    pub(crate) fn charge(&self, now: Instant, bytes: usize) -> Option<Ticket> {
+    pub fn charge(&self, now: Instant, bytes: usize) -> Option<Ticket> {
         let nanos = self.nanos_for(bytes as u64);
         if nanos == 0 {
             return None;
         }
         // In this order, a concurrent reader finds its start too late rather than too early.
-        let was_owed = self.update_paid_at(now, |owed| owed.saturating_add(nanos));
+        let was_owed = self.0.bucket.charge(nanos, now) > now;
         let bytes_before = self.0.charged_bytes.fetch_add(bytes as u64, SeqCst);
         was_owed.then_some(Ticket { bytes_before })
     }
 
     /// When the request may start at the present rate, or `None` if it may now.
-    pub(crate) fn later_start(&self, ticket: Ticket, now: Instant) -> Option<Instant> {
+    pub fn later_start(&self, ticket: Ticket, now: Instant) -> Option<Instant> {
         let since = (self.0.charged_bytes.load(SeqCst)).wrapping_sub(ticket.bytes_before);
-        let start = (self.0.paid_at.load(SeqCst)).saturating_sub(self.nanos_for(since));
+        let start = self
+            .0
+            .bucket
+            .paid_at()
+            .0
+            .saturating_sub(self.nanos_for(since));
         (start > now.0).then_some(Instant(start))
     }
 
     fn nanos_for(&self, bytes: u64) -> u64 {
-        let rate = self.0.bytes_per_second.load(SeqCst);
-        scaled(bytes, NANOS_PER_SECOND, rate)
+        transfer_nanos(bytes, self.0.bytes_per_second.load(SeqCst))
     }
-
-    /// Changes the nanoseconds that are still owed, and returns whether there were any.
-    fn update_paid_at(&self, now: Instant, change: impl Fn(u64) -> u64) -> bool {
-        let changed = |at: u64| Some(now.0.saturating_add(change(at.saturating_sub(now.0))));
-        let (Ok(before) | Err(before)) = self.0.paid_at.fetch_update(SeqCst, SeqCst, changed);
-        before > now.0
-    }
-}
-
-/// 0 if the denominator is 0.
-fn scaled(value: u64, numerator: u64, denominator: u64) -> u64 {
-    let scaled = (u128::from(value) * u128::from(numerator)).checked_div(denominator.into());
-    scaled.map_or(0, |it| it.try_into().unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]
