@@ -39,14 +39,15 @@ use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
 use crate::shard::reconcile::configs_of_broker;
 use crate::shard::slots::renew_slot;
+use crate::task::backoff::Backoff;
 use crate::task::log_limit::LogLimit;
 use crate::task::pace::Pace;
 use crate::task::select;
 
 const REVIEW_MS: u64 = 1_000;
 const JOBS_MAX: usize = 16;
-/// The pause after a failed job doubles up to this.
-const BACKOFF_MS_MAX: u64 = 8_000;
+/// The pause after a failed job.
+const BACKOFF: Backoff = Backoff::new(REVIEW_MS, 8_000);
 /// Uploads run at the rate that would end the shard's backlog in this time. At full speed they would delay the producers' flushes.
 const BACKLOG_SECONDS: u64 = 4;
 /// In bytes per second.
@@ -341,7 +342,7 @@ impl<I: Io> Task<I> {
         let mut pause_ms = REVIEW_MS;
         if !matches!(error, JobError::Outdated) {
             self.report(&partition, "cannot update the remote tier", &error);
-            pause_ms = (2 * tracked.backoff_ms.get()).clamp(REVIEW_MS, BACKOFF_MS_MAX);
+            pause_ms = BACKOFF.next_ms(tracked.backoff_ms.get());
             tracked.backoff_ms.set(pause_ms);
         }
         tracked.retry_at.set(self.shard.io.now().after_ms(pause_ms));

@@ -12,7 +12,7 @@ use super::connect;
 use super::dial::Dialer;
 use super::failures::{FailureHistory, FailureLog};
 use super::handshake::Purpose;
-use super::link::{Link, Role, STABLE_MS};
+use super::link::{Link, RECONNECT_BACKOFF, Role, STABLE_MS};
 use super::receiver::StreamError;
 use crate::io::{Gather, Io};
 use crate::limits::SEND_BYTES_MAX;
@@ -20,10 +20,6 @@ use crate::messages::broker::BrokerResponse;
 use crate::shard::Shard;
 use crate::shard::broker_calls::CallQueue;
 use crate::task::select;
-
-/// The pause after a failure doubles from the first of these to the second. Requests wait in the queue meanwhile.
-const RECONNECT_MS_MIN: u64 = 20;
-const RECONNECT_MS_MAX: u64 = 1_000;
 
 struct Caller<I: Io> {
     shard: Rc<Shard<I>>,
@@ -52,7 +48,7 @@ pub async fn run<I: Io>(shard: Rc<Shard<I>>, history: FailureHistory) {
 impl<I: Io> Caller<I> {
     async fn run(self) {
         let io = &self.shard.io;
-        let mut pause_ms = RECONNECT_MS_MIN;
+        let mut pause_ms = RECONNECT_BACKOFF.ms_min;
         loop {
             self.queue.wait_for_request().await;
             let began = io.now();
@@ -60,10 +56,11 @@ impl<I: Io> Caller<I> {
             let is_lost = select::first(self.peer_is_lost(), self.connect_and_call()).await;
             self.queue.fail_all();
             if is_lost || io.now() >= began.after_ms(STABLE_MS) {
-                pause_ms = RECONNECT_MS_MIN;
+                pause_ms = RECONNECT_BACKOFF.ms_min;
             }
+            // Requests wait in the queue meanwhile.
             io.sleep_until(io.now().after_ms(pause_ms)).await;
-            pause_ms = RECONNECT_MS_MAX.min(2 * pause_ms);
+            pause_ms = RECONNECT_BACKOFF.next_ms(pause_ms);
         }
     }
 

@@ -23,12 +23,15 @@ use crate::connection::frame_memory::FrameMemory;
 use crate::connection::stream::Stream;
 use crate::io::{Gather, Io};
 use crate::limits::{REPLICA_HEARTBEAT_MS, REPLICA_SILENT_TICKS_MAX};
+use crate::task::backoff::Backoff;
 use crate::task::event::Event;
 use crate::task::owner::TaskOwner;
 use crate::task::select;
 
 /// A stream that has lasted this long counts as working.
 pub const STABLE_MS: u64 = 2_000;
+/// The pause before a connection that has failed is opened again.
+pub(super) const RECONNECT_BACKOFF: Backoff = Backoff::new(20, 1_000);
 
 const PROBE_SLOT: Slot = Slot(u32::MAX);
 

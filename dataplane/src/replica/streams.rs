@@ -23,7 +23,7 @@ use super::failures::{FailureHistory, FailureLog};
 use super::handshake::{HandshakeError, Purpose};
 use super::invariants;
 use super::leader::{Lags, Standing};
-use super::link::{Link, Role, STABLE_MS};
+use super::link::{Link, RECONNECT_BACKOFF, Role, STABLE_MS};
 use super::protocol::ProtocolError;
 use super::receiver::StreamError;
 use super::sender::{Fed, Sender};
@@ -40,10 +40,6 @@ use crate::shard::Shard;
 use crate::shard::reconcile::configs_of_broker;
 use crate::task::event::Event;
 use crate::task::select;
-
-/// A stream that ended is opened again after this long, and each time that fails after twice as long, up to the second.
-const RECONNECT_MS_MIN: u64 = 20;
-const RECONNECT_MS_MAX: u64 = 1_000;
 
 /// A follower without heartbeats looks silent while it waits for its disk, and each new stream would block there too. So after this
 /// many silent streams in a row each one waits twice as long, until a stream has worked for `SILENCES_FORGOTTEN_MS`.
@@ -596,7 +592,7 @@ async fn keep<I: Io>(
 ) {
     let io = streams.shard.io.clone();
     let (failures, peer) = (&streams.failures, Some(broker.id));
-    let mut pause_ms = RECONNECT_MS_MIN;
+    let mut pause_ms = RECONNECT_BACKOFF.ms_min;
     let mut silences: u32 = 0;
     loop {
         if sender.is_idle() {
@@ -604,7 +600,7 @@ async fn keep<I: Io>(
             streams.slow.unreachable.borrow_mut().remove(&broker.id);
         }
         sender.wanted().await;
-        pause_ms = RECONNECT_MS_MAX.min(2 * pause_ms);
+        pause_ms = RECONNECT_BACKOFF.next_ms(pause_ms);
         let (shard, purpose) = (&streams.shard, Purpose::Replication);
         match connect::open(shard, broker.id, to_shard, purpose, &streams.dialer).await {
             Ok((_, welcome, _)) if welcome.shards != broker.shards.get() => {
@@ -636,7 +632,7 @@ async fn keep<I: Io>(
                     _ => 0,
                 };
                 if has_lasted(STABLE_MS) {
-                    pause_ms = RECONNECT_MS_MIN;
+                    pause_ms = RECONNECT_BACKOFF.ms_min;
                 }
                 failures.failed(io.now(), peer, Cause::of(&error), &error);
             }

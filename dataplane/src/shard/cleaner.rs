@@ -17,12 +17,12 @@ use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
 use crate::shard::held::Held;
 use crate::shard::reconcile::configs_of_broker;
+use crate::task::backoff::Backoff;
 use crate::task::log_limit::LogLimit;
 use crate::task::pace::Pace;
 
-/// A failed partition is retried after the first of these, and after twice as long each time up to the second.
-const RETRY_MS_MIN: u64 = 1_000;
-const RETRY_MS_MAX: u64 = 300_000;
+/// The pause before a failed partition is retried.
+const RETRY_BACKOFF: Backoff = Backoff::new(1_000, 300_000);
 /// How often a cleaner looks whether other shards have freed the memory for its key map.
 const MAP_POLL_MS: u64 = 20;
 
@@ -273,7 +273,7 @@ impl<I: Io> Cleaner<I> {
     ) {
         let (now, mut failures) = (self.shard.io.now(), self.failures.borrow_mut());
         let before = failures.get(&key).map(|failure| failure.pause_ms);
-        let pause_ms = before.map_or(RETRY_MS_MIN, |ms| RETRY_MS_MAX.min(2 * ms));
+        let pause_ms = RETRY_BACKOFF.next_ms(before.unwrap_or(0));
         let failure = Failure {
             pause_ms,
             retry_at: now.after_ms(pause_ms),

@@ -29,13 +29,14 @@ use crate::log::remote::snapshot::{StoredClaim, claim_name};
 use crate::messages::catalog::{Catalog, CutId};
 use crate::shard::Shard;
 use crate::shard::backup_port::backup_config;
+use crate::task::backoff::Backoff;
 use crate::task::log_limit::LogLimit;
 
 const REVIEW_MS: u64 = 250;
-/// The pause after a failure doubles up to this, or to the interval.
-const BACKOFF_MS_MAX: u64 = 30_000;
+/// The pause after a failure. The interval limits it too.
+const BACKOFF: Backoff = Backoff::new(REVIEW_MS, 30_000);
 /// With a backup, every second of that pause makes the recovery point older.
-const BACKUP_BACKOFF_MS_MAX: u64 = 4_000;
+const BACKUP_BACKOFF: Backoff = Backoff::new(REVIEW_MS, 4_000);
 /// How much longer a broker waits for each live broker with a lower id.
 const TURN_MS: u64 = 5_000;
 /// A coordinator that is in a round announces itself more often than this.
@@ -169,8 +170,8 @@ pub(super) async fn run<I: Io>(
         };
         backoff_ms = match has_backup {
             true if error.is::<Retry>() => Retry::PAUSE_MS,
-            true => (2 * backoff_ms).clamp(REVIEW_MS, BACKUP_BACKOFF_MS_MAX),
-            false => (2 * backoff_ms).clamp(REVIEW_MS, BACKOFF_MS_MAX),
+            true => BACKUP_BACKOFF.next_ms(backoff_ms),
+            false => BACKOFF.next_ms(backoff_ms),
         };
         since = io.now().after_ms(backoff_ms.min(interval_ms));
         intervals = 0;
@@ -184,7 +185,7 @@ pub(super) async fn run<I: Io>(
                 suppressed,
                 "cannot store a metadata snapshot in the object store; retrying"
             );
-            if has_backup && backoff_ms == BACKUP_BACKOFF_MS_MAX {
+            if has_backup && backoff_ms == BACKUP_BACKOFF.ms_max {
                 monitor::report(&shard, Finding::Failed, &error).await;
             }
         }

@@ -28,6 +28,7 @@ use crate::shard::batches::Batches;
 use crate::shard::metadata_view::MetadataView;
 use crate::shard::peers::Peers;
 use crate::shard::transaction_router::TransactionRouter;
+use crate::task::backoff::Backoff;
 use crate::task::event::Event;
 use crate::task::log_limit::LogLimit;
 use crate::task::select;
@@ -47,6 +48,8 @@ use wire::ErrorCode;
 
 /// How long a request is held before it gets a retriable error.
 const HOLD_MS_MAX: u64 = 5_000;
+/// The pause before a failed controller request or marker is sent again.
+const BACKOFF: Backoff = Backoff::new(10, 640);
 /// Held requests of the shard, and of one id.
 const HELD_MAX: usize = 16_384;
 const HELD_PER_ID_MAX: usize = 256;
@@ -579,9 +582,8 @@ impl<I: Io> Coordinator<I> {
         }
     }
 
-    /// Exponential backoff from 10 ms to 640 ms.
     async fn back_off(&self, failures: u32) {
-        let end = self.io.now().after_ms(10 << failures.min(6));
+        let end = self.io.now().after_ms(BACKOFF.nth_ms(failures));
         self.io.sleep_until(end).await;
     }
 }

@@ -1,6 +1,7 @@
 //! What the tasks of a shard wait with.
 
 pub mod abandon;
+pub mod backoff;
 pub mod bounded;
 pub mod boxed;
 pub mod calls;

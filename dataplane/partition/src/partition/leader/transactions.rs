@@ -19,6 +19,7 @@ use crate::partition::maintenance::worklist::Task;
 use crate::partition::partitions::Partitions;
 use crate::partition::placement::routes::PartitionKey;
 use crate::partition::{Partition, errors};
+use crate::task::backoff::Backoff;
 use crate::task::select;
 use config_tables::topic_config::Origin;
 use control_api::ids::LeaderEpoch;
@@ -32,8 +33,7 @@ use wire::{Batch, ErrorCode, Records};
 const NO_NUMBER: i32 = -1;
 
 /// A marker that waits for flushes polls for them, so that acknowledgements from followers need not look for such waiters.
-const FLUSH_POLL_MS_MIN: u64 = 1;
-const FLUSH_POLL_MS_MAX: u64 = 50;
+const FLUSH_POLL: Backoff = Backoff::new(1, 50);
 
 /// Unlike the other parts it borrows the whole partition, because it appends markers.
 pub struct Transactions<'a, I: Io> {
@@ -156,7 +156,7 @@ impl<I: Io> Transactions<'_, I> {
             duplicate: false,
             forgotten: false,
         };
-        let mut poll_ms = FLUSH_POLL_MS_MIN;
+        let mut poll_ms = FLUSH_POLL.ms_min;
         loop {
             let visible = self.acks.wait_until(&last, Level::Visible, deadline).await;
             visible.map_err(wait_error_code)?;
@@ -176,7 +176,7 @@ impl<I: Io> Transactions<'_, I> {
             }
             let next = deadline.min(now.after_ms(poll_ms));
             self.io.sleep_until(next).await;
-            poll_ms = (2 * poll_ms).min(FLUSH_POLL_MS_MAX);
+            poll_ms = FLUSH_POLL.next_ms(poll_ms);
         }
     }
 }

@@ -12,13 +12,13 @@ use crate::log::{Offset, ReadError, ScrubCursor};
 use crate::metrics::corruption::CorruptionMetrics;
 use crate::partition::Partition;
 use crate::partition::maintenance::worklist::Task;
+use crate::task::backoff::Backoff;
 use crate::task::token_bucket::transfer_nanos;
 
 /// How often the rate is read while the scrub waits, and how often the metrics are published.
 const TICK_MS: u64 = 1000;
 /// The pause before the first pass, and the longest one between two passes.
-const PAUSE_MS_MIN: u64 = 10_000;
-const PAUSE_MS_MAX: u64 = 3_600_000;
+const PAUSE: Backoff = Backoff::new(10_000, 3_600_000);
 /// A step covers a tenth of a second's bytes, within these bounds. A shorter step is charged as the minimum.
 const STEPS_PER_SECOND: u64 = 10;
 const STEP_BYTES_MIN: u64 = 16 * 1024;
@@ -108,7 +108,7 @@ impl<I: Io> Scrub<I> {
     }
 
     async fn run(self: Rc<Self>) {
-        let mut pause_ms = PAUSE_MS_MIN;
+        let mut pause_ms = PAUSE.ms_min;
         while self.pause(pause_ms).await {
             let mut is_complete = true;
             for (partition, offsets) in self.plan() {
@@ -117,7 +117,7 @@ impl<I: Io> Scrub<I> {
             if is_complete {
                 self.metrics.last_pass.set(self.io.wall_clock_ms() / 1000);
             }
-            pause_ms = (2 * pause_ms).min(PAUSE_MS_MAX);
+            pause_ms = PAUSE.next_ms(pause_ms);
         }
     }
 

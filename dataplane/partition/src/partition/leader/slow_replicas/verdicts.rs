@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use control_api::ids::BrokerId;
 
 use crate::io::Instant;
+use crate::task::backoff::Backoff;
 
 /// A slow replica needs this many times as long as its peers, and the threshold on top.
 const PEER_FACTOR: u64 = 5;
@@ -17,8 +18,7 @@ const REVIEWS_MIN: u32 = 8;
 /// peers take, the comparisons span a hundred writes, so a few stalls are no majority.
 const PEER_MS_PER_REVIEW: u64 = 5;
 /// It may return after this long without such a comparison. Each relapse doubles the time.
-const QUIET_MS_MIN: u64 = 10_000;
-const QUIET_MS_MAX: u64 = 320_000;
+const QUIET: Backoff = Backoff::new(10_000, 320_000);
 const RELAPSE_MS_MAX: u64 = 120_000;
 /// A leader that has resigned stays out of the ISR until its successor has timed it.
 const PROBATION_MS: u64 = 5_000;
@@ -99,7 +99,7 @@ impl Verdicts {
         let reviews = reviews.clamp(REVIEWS_MIN.into(), u32::BITS.into()) as u32;
         if !history.is_slow && 8 * history.slow_among(reviews) >= 5 * reviews {
             history.is_slow = true;
-            history.quiet_ms = (2 * history.quiet_ms).clamp(QUIET_MS_MIN, QUIET_MS_MAX);
+            history.quiet_ms = QUIET.next_ms(history.quiet_ms);
         }
         // Healthy disks have single slow moments too.
         if history.is_slow && history.slow_among(REVIEWS_MIN) > 1 {
@@ -113,7 +113,7 @@ impl Verdicts {
     pub fn expire(&mut self, now: Instant, is_kept: impl Fn(BrokerId) -> bool) {
         self.0.retain(|broker, history| {
             history.is_slow &= now < history.excluded_until;
-            if now >= history.last_slow.after_ms(QUIET_MS_MIN) {
+            if now >= history.last_slow.after_ms(QUIET.ms_min) {
                 history.recent = 0;
             }
             if now >= history.excluded_until.after_ms(RELAPSE_MS_MAX) {
