@@ -1,7 +1,7 @@
 //! Reads a new user's name and password. The password comes from a file, stdin or a prompt: in an argument, other users could see it.
 
 use anyhow::{Context, Result, ensure};
-use process_support::parse::without_bom;
+use process_support::parse;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use std::fs::File;
 use std::io::{IsTerminal, Read, Write, stderr, stdin};
@@ -35,7 +35,7 @@ pub(crate) fn read(file: Option<&Path>) -> Result<String> {
         bytes.len() <= PASSWORD_BYTES_MAX,
         "the password is longer than {PASSWORD_BYTES_MAX} bytes"
     );
-    let text = String::from_utf8(without_bom(&bytes)).ok();
+    let text = parse::text(&bytes).ok();
     let text = text.context("the password is not valid UTF-8")?;
     let password = text.trim_end_matches(['\r', '\n']);
     ensure!(!password.is_empty(), "the password is empty");

@@ -4,7 +4,7 @@ use crate::output::Format;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::{Args, Subcommand};
 use controlplane::operator::Table;
-use process_support::parse::{self, without_bom};
+use process_support::parse;
 use process_support::printable::Printable;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -59,7 +59,7 @@ impl Profile {
 
     /// A relative path is relative to the file.
     fn parse(bytes: &[u8], path: &Path) -> Result<Profile> {
-        let source = String::from_utf8(without_bom(bytes))?;
+        let source = parse::text(bytes)?;
         // The parser's message quotes the line, which has a password if this is a properties file.
         let table: toml::Table = source.parse().map_err(|error: toml::de::Error| {
             let before = source.bytes().take(error.span().map_or(0, |it| it.start));

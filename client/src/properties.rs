@@ -1,7 +1,7 @@
 //! Parses a client's properties file, and the JAAS entry inside it. Errors name a line or a key and never quote a value.
 
 use anyhow::{Context, Result, bail, ensure};
-use process_support::parse::without_bom;
+use process_support::parse;
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 
@@ -29,11 +29,8 @@ impl Properties {
 
     /// Accepts the syntax of `java.util.Properties`. The last value of a key counts.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self> {
-        // Java reads such files as Latin-1.
-        let text = String::from_utf8(without_bom(bytes))
-            .unwrap_or_else(|_| bytes.iter().copied().map(char::from).collect());
         // A lone CR ends a line too, and a file that was concatenated may have a byte order mark on any line.
-        let text = text
+        let text = parse::text(bytes)?
             .replace("\r\n", "\n")
             .replace('\r', "\n")
             .replace('\u{feff}', "");
@@ -190,8 +187,9 @@ mod tests {
         let values = ["a", "b", "c", "d"].map(|key| properties.raw(key).unwrap());
         assert_eq!(values, ["1", "xy\\", "\u{e9}\u{1f600}\n.", ""]);
         assert_eq!(properties.get("d"), None);
-        let latin1 = Properties::parse(b"a=\xe9\\").unwrap();
-        assert_eq!(latin1.get("a"), Some("\u{e9}"));
+        let unfinished = Properties::parse("a=\u{e9}\\".as_bytes()).unwrap();
+        assert_eq!(unfinished.get("a"), Some("\u{e9}"));
+        assert!(Properties::parse(b"a=\xe9").is_err());
         assert!(Properties::parse(b"a=\\u12").is_err());
     }
 

@@ -19,7 +19,7 @@ pub(super) fn read<'a>(
     let shown = path.display();
     let bytes = std::fs::read(path)
         .map_err(|error| format!("cannot read the configuration file {shown}: {error}"))?;
-    let text = String::from_utf8(parse::without_bom(&bytes))
+    let text = parse::text(&bytes)
         .map_err(|_| format!("{shown} is not valid UTF-8: save the file as UTF-8"))?;
     let table = text.parse::<Table>();
     let table =

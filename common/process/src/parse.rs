@@ -3,8 +3,10 @@
 //! Each accepts the forms that Kafka users type. An error says what is wrong with the value; the caller names the setting.
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
+use encoding_rs::UTF_8;
 use rustix::io::Errno;
 use std::fmt::Display;
+use std::io;
 use std::net::{Ipv6Addr, UdpSocket};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
@@ -129,16 +131,20 @@ pub fn listen_address(text: &str) -> Result<String, String> {
     }
 }
 
-/// The content of a text file without its byte order mark. UTF-16, which PowerShell writes, is converted to UTF-8.
-pub fn without_bom(bytes: &[u8]) -> Vec<u8> {
-    let (rest, decode): (_, fn(_) -> u16) = match bytes {
-        [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
-        _ => return bytes.strip_prefix(BOM).unwrap_or(bytes).to_vec(),
-    };
-    let (pairs, _) = rest.as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().copied().map(decode).collect();
-    String::from_utf16_lossy(&units).into_bytes()
+/// The content of a text file: UTF-8, or the UTF-16 that PowerShell writes if a byte order mark
+/// says so. The mark is removed. The caller adds the file's name to an error.
+pub fn text(bytes: &[u8]) -> io::Result<String> {
+    let (text, _, is_malformed) = UTF_8.decode(bytes);
+    if is_malformed {
+        let reason = "it is not valid text: save it as UTF-8";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    }
+    Ok(text.into_owned())
+}
+
+/// As [`text`], for a file of which only ASCII parts matter. Malformed bytes become U+FFFD.
+pub fn text_lossy(bytes: &[u8]) -> String {
+    UTF_8.decode(bytes).0.into_owned()
 }
 
 fn within<T: Integer>(number: i128, range: &RangeInclusive<T>) -> Result<T, String> {
@@ -325,7 +331,16 @@ mod tests {
     fn every_byte_order_mark_is_removed() {
         let files: [&[u8]; 4] = [b"a", b"\xef\xbb\xbfa", b"\xff\xfea\0", b"\xfe\xff\0a"];
         for file in files {
-            assert_eq!(without_bom(file), b"a");
+            assert_eq!(text(file).unwrap(), "a");
+        }
+    }
+
+    #[test]
+    fn malformed_text_is_an_error() {
+        let files: [&[u8]; 3] = [b"a\xe9", b"\xff\xfea\0b", b"\xfe\xff\0a\xd8\0"];
+        for file in files {
+            assert!(text(file).is_err());
+            assert_eq!(text_lossy(file), "a\u{fffd}");
         }
     }
 }

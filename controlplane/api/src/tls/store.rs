@@ -181,7 +181,8 @@ impl Content {
                 "is in DER format: convert it with `openssl x509 -inform DER -in FILE -out certificate.pem`".to_owned(),
             ),
             _ => {
-                let text = String::from_utf8_lossy(&parse::without_bom(bytes)).into_owned();
+                // Comments and attributes between the sections may be in any encoding.
+                let text = parse::text_lossy(bytes);
                 // An entry that is commented out must not be trusted.
                 let lines = text.split(['\r', '\n']).filter(|it| !it.trim_start().starts_with('#'));
                 Ok(Content::Pem(lines.collect::<Vec<_>>().join("\n")))

@@ -32,7 +32,7 @@ impl KeysFile {
         }
         Ok(KeysFile {
             path: path.to_owned(),
-            text: String::from_utf8_lossy(&parse::without_bom(&bytes)).into_owned(),
+            text: parse::text(&bytes)?,
         })
     }
 

@@ -48,8 +48,6 @@ fn read_owner(directory: &OwnedFd) -> io::Result<Option<String>> {
     };
     let mut bytes = Vec::new();
     file.take(OWNER_BYTES_MAX).read_to_end(&mut bytes)?;
-    let text = process_support::parse::without_bom(&bytes);
-    Ok(Some(
-        String::from_utf8_lossy(text.trim_ascii()).into_owned(),
-    ))
+    let text = process_support::parse::text_lossy(&bytes);
+    Ok(Some(text.trim_ascii().to_owned()))
 }

@@ -17,7 +17,7 @@ use control_api::level::Level;
 use control_api::message::Response;
 use control_api::secret::Secret;
 use control_api::tiering::{ObjectId, OffsetPage, StoreClaim};
-use process_support::parse::without_bom;
+use process_support::parse;
 
 pub use crate::io::objects::OWNER;
 use crate::log::format::codec::{CodecError, Decoder, Encoder};
@@ -35,11 +35,11 @@ pub fn encode_owner(cluster: &str) -> Vec<u8> {
 
 /// A cluster id is a part of object names and of log lines, so no other text is accepted.
 pub fn decode_owner(bytes: &[u8]) -> Result<String, CodecError> {
-    let text = without_bom(bytes);
+    let text = parse::text(bytes).map_err(|_| CodecError::Malformed)?;
     let id = text.trim_ascii();
-    let is_valid = |it: &u8| it.is_ascii_alphanumeric() || b"-_".contains(it);
-    match (1..=64).contains(&id.len()) && id.iter().all(is_valid) {
-        true => Ok(String::from_utf8_lossy(id).into_owned()),
+    let is_valid = |it: u8| it.is_ascii_alphanumeric() || b"-_".contains(&it);
+    match (1..=64).contains(&id.len()) && id.bytes().all(is_valid) {
+        true => Ok(id.to_owned()),
         false => Err(CodecError::Malformed),
     }
 }

@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyOperations, PublicKeyUse};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind};
-use process_support::parse::without_bom;
+use process_support::parse::text;
 use serde_json::Value;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -155,7 +155,7 @@ impl KeyStore {
 
 /// Skips the keys that cannot verify one of `algorithms`: issuers publish encryption keys in the same set.
 fn parse(document: &[u8], algorithms: &[Algorithm]) -> anyhow::Result<Vec<SigningKey>> {
-    let document: Value = serde_json::from_slice(&without_bom(document)).context("invalid JSON")?;
+    let document: Value = serde_json::from_str(&text(document)?).context("invalid JSON")?;
     let listed = document.get("keys").and_then(Value::as_array);
     let keys: Vec<SigningKey> = listed
         .context("the document has no `keys` array")?
