@@ -202,11 +202,11 @@ def dotted(options):
     return {name.replace("_", "."): value for name, value in options.items()}
 
 
-def create_topic(bootstrap, topic, partitions=1, **configs):
+def create_topic(bootstrap, topic, partitions=1, replicas=1, **configs):
     """Creates a topic and returns once the broker leads every partition of it."""
     admin = kafka.KafkaAdminClient(bootstrap_servers=bootstrap)
     settings = {name.replace("_", "."): str(value) for name, value in configs.items()}
-    options = {"num_partitions": partitions, "replication_factor": 1, "configs": settings}
+    options = {"num_partitions": partitions, "replication_factor": replicas, "configs": settings}
     admin.create_topics({topic: options}, timeout_ms=30_000, wait_for_metadata=True)
     admin.close()
 
