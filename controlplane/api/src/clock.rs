@@ -53,8 +53,6 @@ pub struct ClockReading {
     pub earliest_ms: i64,
     /// Stamps data that expires later.
     pub latest_ms: i64,
-    /// The bounds come from the controllers, and not from this host's clock alone.
-    pub is_from_cluster: bool,
 }
 
 impl ClockReading {
@@ -63,7 +61,6 @@ impl ClockReading {
             wall_ms: ms,
             earliest_ms: ms,
             latest_ms: ms,
-            is_from_cluster: false,
         }
     }
 }
@@ -140,7 +137,6 @@ impl ClusterClock {
             wall_ms,
             earliest_ms,
             latest_ms,
-            is_from_cluster: true,
         }
     }
 }

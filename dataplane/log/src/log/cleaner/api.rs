@@ -5,7 +5,7 @@ use crate::log::cleaner::job::{Job, Purpose};
 use crate::log::cleaner::key_map::KeyMap;
 use crate::log::cleaner::pass;
 use crate::log::cleaner::plan::{Plan, is_past_max_lag};
-use crate::log::cleaner::status::{CleanerStatus, TombstoneHold};
+use crate::log::cleaner::status::{CleanerStatus, FuturePass, TombstoneHold};
 use crate::log::cleaner::types::{CleanError, CleanerLimits, CleaningNeed, MapNeed, PassStats};
 use crate::log::format::cleaner_state::{CLEANER_FILE, CleanerState};
 use crate::log::handle::Log;
@@ -43,12 +43,25 @@ impl<'a, I: Io> Cleaner<'a, I> {
 
     /// While a server is silent, one wrong clock can be the cluster's later bound. A pass that was
     /// stamped with it would keep its tombstones, and those of all later passes, until that time.
+    /// The present clock may be the wrong one, so the monotonic clock measures their retention.
     pub fn correct_pass_times(&self) {
-        let clock = self.state.io.clock();
-        if clock.is_from_cluster {
-            let mut state = self.status.state.borrow_mut();
-            state.limit_pass_times(clock.latest_ms);
+        let Some(config) = self.log.config().compaction else {
+            return;
+        };
+        let now = self.state.io.now();
+        let now_ms = self.state.io.clock().latest_ms;
+        let mut state = self.status.state.borrow_mut();
+        if let Some(FuturePass { pass, seen }) = self.status.future_pass.get() {
+            let age_ms = now.nanos_since(seen) / 1_000_000;
+            if age_ms < config.delete_retention_ms {
+                return;
+            }
+            state.backdate(pass, now_ms.saturating_sub_unsigned(age_ms));
         }
+        let future = state
+            .pass_after(now_ms)
+            .map(|pass| FuturePass { pass, seen: now });
+        self.status.future_pass.set(future);
     }
 
     pub fn cleaning_need(&self) -> CleaningNeed {

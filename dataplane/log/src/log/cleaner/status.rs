@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 
+use crate::io::Instant;
 use crate::log::cleaner::types::CleanError;
 use crate::log::format::cleaner_state::CleanerState;
 use crate::log::types::Offset;
@@ -25,6 +26,14 @@ pub(crate) struct CleanerStatus {
     pub(super) holds: Cell<usize>,
     pub(super) held_from: Cell<Offset>,
     pub(super) repair: RepairExchange,
+    pub(super) future_pass: Cell<Option<FuturePass>>,
+}
+
+/// A pass whose stored time was in the future, and when that was first seen.
+#[derive(Clone, Copy)]
+pub(super) struct FuturePass {
+    pub(super) pass: (Offset, i64),
+    pub(super) seen: Instant,
 }
 
 /// How many keys a pass found in how many offsets.

@@ -70,10 +70,17 @@ impl CleanerState {
         }
     }
 
-    /// No pass has ended after `now_ms`.
-    pub(crate) fn limit_pass_times(&mut self, now_ms: i64) {
-        for (_, ms) in &mut self.passes {
-            *ms = now_ms.min(*ms);
+    /// The last pass whose time is after `now_ms`.
+    pub(crate) fn pass_after(&self, now_ms: i64) -> Option<(Offset, i64)> {
+        self.passes.iter().rfind(|(_, ms)| *ms > now_ms).copied()
+    }
+
+    /// `pass` and those before it had ended by `ms`. A pass that was truncated changes nothing.
+    pub(crate) fn backdate(&mut self, pass: (Offset, i64), ms: i64) {
+        if let Some(last) = self.passes.iter().position(|it| *it == pass) {
+            for (_, time) in &mut self.passes[..=last] {
+                *time = ms.min(*time);
+            }
         }
     }
 
@@ -148,13 +155,21 @@ mod tests {
     }
 
     #[test]
-    fn a_pass_with_a_time_in_the_future_expires_from_its_correction_on() {
+    fn a_pass_with_a_time_in_the_future_is_backdated_unless_it_was_truncated() {
         let mut state = CleanerState::default();
-        state.record_pass(Offset(10), 1_000, 5_000);
-        state.record_pass(Offset(20), 1_000_000_000, 5_000);
-        state.limit_pass_times(3_000);
-        let ends = [5_999, 6_000, 7_999, 8_000].map(|ms| state.expired_end(ms, 5_000).0);
-        assert_eq!(ends, [0, 10, 10, 20]);
+        state.record_pass(Offset(10), 1_000, 5_000_000_000);
+        state.record_pass(Offset(20), 1_000_000_000, 5_000_000_000);
+        state.record_pass(Offset(30), 4_000, 5_000_000_000);
+        let future = state.pass_after(4_000).unwrap();
+        let mut truncated = state.clone();
+        state.backdate(future, 3_000);
+        let ends = [5_999, 6_000, 7_999, 8_000, 9_000].map(|ms| state.expired_end(ms, 5_000).0);
+        assert_eq!(ends, [0, 10, 10, 20, 30]);
+
+        truncated.truncate(Offset(15));
+        truncated.record_pass(Offset(20), 5_000, 5_000);
+        truncated.backdate(future, 3_000);
+        assert_eq!(truncated.expired_end(9_999, 5_000), Offset(10));
     }
 
     #[test]
