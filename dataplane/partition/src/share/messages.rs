@@ -19,15 +19,17 @@ pub struct ShareRequest {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
     pub member: Arc<str>,
-    /// When its session was opened, and where.
+    /// When its session was opened.
     pub session: Instant,
-    pub shard: ShardId,
+    /// Where and when the first session was opened that this one has replaced, or else this one.
+    pub origin: (ShardId, Instant),
 }
 
 /// Whose locks end with a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReleaseScope {
-    /// Only its own. A request that the member has abandoned may have opened it after the live one.
+    /// Its own, and those of the sessions that it has replaced. No others, because a request that
+    /// the member has abandoned may have opened it after the live one.
     Session,
     /// Also those of the member's earlier sessions, because the member has asked to close it.
     Member,

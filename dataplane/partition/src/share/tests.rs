@@ -23,7 +23,7 @@ fn holder(member: &str) -> Holder {
     Holder {
         member: member.into(),
         session: Instant(1),
-        shard: ShardId(0),
+        origin: (ShardId(0), Instant(1)),
     }
 }
 
@@ -164,6 +164,7 @@ fn a_lost_session_that_was_opened_late_keeps_the_locks_of_the_live_one() {
     assert_eq!(queue.fetch("a", 3, false), [(0..3, 1)]);
     let late = Holder {
         session: Instant(2),
+        origin: (ShardId(1), Instant(2)),
         ..holder("a")
     };
     queue

@@ -251,11 +251,9 @@ impl Window {
         let next = State::Available {
             version: self.version + 1,
         };
-        self.unlock(next, config, |holder, _| match scope {
-            ReleaseScope::Session => holder == closed,
-            ReleaseScope::Member => {
-                holder.member == closed.member && holder.session <= closed.session
-            }
+        self.unlock(next, config, |holder, _| {
+            let is_in_scope = scope == ReleaseScope::Member || holder.origin == closed.origin;
+            holder.member == closed.member && holder.session <= closed.session && is_in_scope
         });
     }
 

@@ -93,7 +93,7 @@ impl ShareSessions {
         peer: &Peer,
         key: SessionKey,
     ) -> Result<InUse, ErrorCode> {
-        let inherited = self.remove(&key).map(|it| it.caller.holder.clone());
+        let inherited = self.remove(&key).map(|it| it.caller.holder.origin);
         let (config, count) = (
             ConfigCache::default(),
             shard.metrics.families.share.sessions.clone(),
@@ -107,11 +107,12 @@ impl ShareSessions {
         count.inc();
         self.last_opened
             .set(shard.io.now().max(self.last_opened.get().after_nanos(1)));
-        let holder = inherited.unwrap_or_else(|| Holder {
+        let opened = self.last_opened.get();
+        let holder = Holder {
             member: key.1.clone(),
-            session: self.last_opened.get(),
-            shard: shard.id,
-        });
+            session: opened,
+            origin: inherited.unwrap_or((shard.id, opened)),
+        };
         let session = Rc::new(Session {
             caller: Caller {
                 group: key.0.clone(),
@@ -186,11 +187,8 @@ impl ShareSessions {
         let caller = &used.session.caller;
         let key = (caller.group.clone(), caller.holder.member.clone());
         let current = self.sessions.borrow().get(&key).cloned();
-        match current {
-            Some(it) if Rc::ptr_eq(&it, &used.session) => drop(self.remove(&key)),
-            // That session has taken over the locks.
-            Some(it) if it.caller.holder == caller.holder => return,
-            Some(_) | None => {}
+        if current.is_some_and(|it| Rc::ptr_eq(&it, &used.session)) {
+            self.remove(&key);
         }
         caller.release(shard, used.slots.keys(), scope).await;
     }

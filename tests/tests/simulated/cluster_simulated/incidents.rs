@@ -101,7 +101,6 @@ fn writes_go_on_when_a_leader_loses_its_followers_one_after_the_other() {
 fn write_cached(rig: &mut Rig, slow: &[i32], check: impl Fn(&Rig)) -> u64 {
     rig.write(1);
     for &broker in slow {
-        rig.cluster.simulation.steady_disk(&host(BrokerId(broker)));
         slow_disk(broker).set(&rig.cluster, true);
     }
     let mut latency_ms = 0;
