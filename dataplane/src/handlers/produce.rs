@@ -3,12 +3,12 @@
 //! [`begin`] runs in the connection's reader and appends; [`PendingProduce::settle`] runs in its writer and waits. Batches for
 //! the partitions of another shard are checked here and go there together, by pointer (`produce/remote.rs`).
 
-mod admission;
 mod lookahead;
 mod messages;
 mod pending;
 mod record_errors;
 mod remote;
+mod tickets;
 mod traffic;
 mod walk;
 
@@ -17,10 +17,10 @@ pub use pending::PendingProduce;
 pub(crate) use traffic::Traffic;
 pub(crate) use walk::Walk;
 
-use self::admission::Admission;
 use self::lookahead::Lookahead;
 use self::pending::{PendingPartition, PendingState, PendingTopic};
 use self::remote::RemoteAppends;
+use self::tickets::Admission;
 use crate::connection::frame::Frame;
 use crate::connection::frame_memory::SharedRecords;
 use crate::io::{Instant, Io};

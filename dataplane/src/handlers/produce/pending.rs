@@ -1,9 +1,9 @@
 //! A Produce request between its appends and its response: the state of each batch, the wait for them, and the response.
 
-use super::admission::Admission;
 use super::messages::error_message;
 use super::record_errors::{RecordErrors, RefusedBatch};
 use super::remote::{Receipt, RemoteAppends};
+use super::tickets::Admission;
 use crate::handlers::leader_hints::LeaderHints;
 use crate::io::{Charge, Gather, Instant, Io};
 use crate::limits::{PRODUCE_PARTITIONS_KEPT_MAX, PRODUCES_KEPT_MAX};

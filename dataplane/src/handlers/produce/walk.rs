@@ -1,4 +1,4 @@
-//! Where a request stands whose batches are appended in turns.
+//! A cursor in a Produce request, from which it resumes after a wait or a yield.
 
 use super::pending::PendingProduce;
 use crate::io::Io;

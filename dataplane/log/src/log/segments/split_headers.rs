@@ -1,4 +1,4 @@
-//! The batches of a segment that a torn write could bring back to life if its file were written again: see `recycling.rs`.
+//! The batches of a segment that a torn write could bring back to life if its file were written again: see `allocator.rs`.
 //!
 //! No CRC covers a batch's offset. Where a sector ends behind the offset and before the end of the CRC, a new batch that begins at the same
 //! place may get its first sector to the disk and no other. It would lend its offset to the old one, which is whole:

@@ -1,4 +1,4 @@
-//! The checks that can delay or refuse a batch, in the order in which they run.
+//! The checks by which a partition delays or refuses a batch, in the order in which they run.
 //!
 //! | Check | Shard | Refuses | Waits for |
 //! |---|---|---|---|
@@ -9,8 +9,9 @@
 //! | [`check_history`] | partition's | by the producer's earlier batches | |
 //! | [`judge_append_error`] | partition's | what the log refused | a tail buffer |
 //!
-//! Before them, the Produce handler authorizes the request and gets the tickets of its
-//! transactional batches. The broker's own writers skip those steps and [`find_leader`].
+//! The Produce handler has those of the request itself: permissions, quotas, memory, the topic's
+//! name, `acks`, the version, and the tickets of transactional batches. The broker's own writers
+//! begin at [`check_writable`], and their lease and leader are checked on the partition's shard.
 
 use crate::io::{Instant, Io};
 use crate::log::{AppendError, Appended};

@@ -1,4 +1,4 @@
-//! Whether a batch may be appended. [`checks`] has the whole rule; the other modules are its parts.
+//! Whether a batch may be appended. [`checks`] lists the checks; the other modules are their parts.
 
 pub mod bad_records;
 pub mod checks;

@@ -1,6 +1,6 @@
-//! Decides whether a transactional batch may be appended.
+//! A ticket: the evidence that a batch belongs to an open transaction.
 //!
-//! The Produce handler gets a ticket for each batch before it appends (`handlers/produce/admission.rs`). A marker may arrive between
+//! The Produce handler gets a ticket for each batch before it appends (`handlers/produce/tickets.rs`). A marker may arrive between
 //! the two steps, so the partition checks the ticket against the producer's state in the same step in which it appends.
 
 use crate::log::{Offset, ProducerTransaction};
