@@ -8,7 +8,7 @@ import signal
 import bursts
 import pytest
 from launcher import wait_until
-from secure import ADMIN, Closed, SecureCluster, acl
+from secure import ADMIN, Closed, SecureCluster, acl, records
 from test_listeners import LOGINS_MAX, closed_for
 
 MEMORY_MIB = 256
@@ -67,6 +67,15 @@ def test_the_groups_of_one_deletion_share_flushes(crowded):
 
 def test_a_burst_of_metadata_requests_stays_within_the_memory(crowded):
     bursts.burst(crowded, 600, bursts.large_requests(PARTITIONS), ["Metadata"])
+    assert crowded.resident_bytes(peak=True) < MEMORY_MIB << 20
+
+
+def test_a_burst_of_produce_requests_closes_no_connection(crowded):
+    """The requests are larger together than all budgets for frames and unread bytes."""
+    version, fields = bursts.large_requests(PARTITIONS)["Produce"]
+    partitions = [{"index": number, "records": records.batch(bytes(1000))} for number in range(100)]
+    request = (version, fields | {"topic_data": [{"name": bursts.TOPIC, "partition_data": partitions}]})
+    bursts.burst(crowded, 800, {"Produce": request}, ["Produce"])
     assert crowded.resident_bytes(peak=True) < MEMORY_MIB << 20
 
 

@@ -34,6 +34,7 @@ mod outgoing;
 pub mod prefetch;
 mod reactor;
 mod receive_buffers;
+mod receive_limit;
 mod registered;
 mod request;
 pub mod signals;

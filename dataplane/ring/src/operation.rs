@@ -92,7 +92,16 @@ impl InFlight {
                 .flags(libc::SOCK_CLOEXEC)
                 .build(),
             InFlight::Receive(socket) => {
-                opcode::RecvMulti::new(Fd(socket.descriptor()), GROUP).build()
+                let descriptor = Fd(socket.descriptor());
+                match socket.limit.current() {
+                    None => opcode::RecvMulti::new(descriptor, GROUP).build(),
+                    Some(bytes) => {
+                        opcode::Recv::new(descriptor, std::ptr::null_mut(), bytes as u32)
+                            .buf_group(GROUP)
+                            .build()
+                            .flags(squeue::Flags::BUFFER_SELECT)
+                    }
+                }
             }
             InFlight::ZeroCopy(send) => send.entry(),
             InFlight::RemoteWake { eventfd, count } => {

@@ -28,6 +28,7 @@ use crate::memory::{Buffer, Pool};
 use crate::operation::{Completion, InFlight, Stage};
 use crate::outgoing::Outgoing;
 use crate::receive_buffers::ReceiveBuffers;
+use crate::receive_limit;
 use crate::registered::PIECE_BYTES_MAX;
 use crate::request::Request;
 use crate::slots::{Key, Slots};
@@ -65,6 +66,8 @@ pub(crate) struct Reactor {
     /// What was copied out of the receive buffers for them, and how much that may be.
     pub(crate) unread_bytes: Cell<usize>,
     pub(crate) unread_bytes_max: usize,
+    pub(crate) limits_receives: Cell<bool>,
+    pub(crate) receive_buffer_bytes: usize,
     pub(crate) copies: Pool,
     #[expect(
         clippy::vec_box,
@@ -131,6 +134,8 @@ impl Reactor {
             unread: RefCell::default(),
             unread_bytes: Cell::new(0),
             unread_bytes_max: config.unread_bytes_max,
+            limits_receives: Cell::new(false),
+            receive_buffer_bytes: config.receive_buffer_bytes,
             copies: socket::copies()?,
             spare_messages: RefCell::default(),
             zero_copy: ZeroCopy::new(config.zero_copy, config.pool_buffers),
@@ -329,6 +334,7 @@ impl Reactor {
     fn turn(&self) {
         self.elsewhere.submit();
         self.rest_unread_receivers();
+        self.limit_receives();
         self.receive_buffers.borrow_mut().provide();
         self.restart_starved_receivers();
         self.wake_pool_waiters();
@@ -496,6 +502,23 @@ impl Reactor {
         let mut unread = self.unread.take();
         unread.retain(|socket| socket.rest_if_unread(self, scarce));
         self.unread.replace(unread);
+    }
+
+    /// A multishot receive has no limit, so all of them end when limits become needed.
+    fn limit_receives(&self) {
+        let was_needed = self.limits_receives.get();
+        let is_needed =
+            receive_limit::is_needed(was_needed, self.unread_bytes.get(), self.unread_bytes_max);
+        self.limits_receives.set(is_needed);
+        if is_needed && !was_needed {
+            for operation in self.in_flight.borrow().values() {
+                if let InFlight::Receive(socket) = operation
+                    && socket.limit.current().is_none()
+                {
+                    socket.stop_receiving(self);
+                }
+            }
+        }
     }
 
     /// As many as there are buffers: each takes at least one.

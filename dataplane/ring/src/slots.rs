@@ -83,6 +83,10 @@ impl<T> Slots<T> {
         Some(value)
     }
 
+    pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
+        self.places.iter().filter_map(|place| place.value.as_ref())
+    }
+
     /// Every value, leaving the table empty.
     pub(crate) fn drain(&mut self) -> Vec<T> {
         let mut values = Vec::new();

@@ -11,7 +11,8 @@
 //! ```
 //! A reader that does not keep up is stopped after a few slices, so that one connection cannot hold all receive buffers; data then
 //! waits in the kernel and in the peer. When many do not keep up, what they left unread is copied out of the receive buffers, as long as
-//! that does not come to too much: then a socket fails with ENOBUFS instead. One task receives and one task sends on a socket at a time.
+//! that does not come to too much. From half of that on, receives are short (`receive_limit.rs`).
+//! Beyond it, a socket fails with ENOBUFS. One task receives and one task sends on a socket at a time.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
@@ -28,6 +29,7 @@ use crate::memory::{Buffer, Pool, Slice};
 use crate::operation::{InFlight, is_passing, perform};
 use crate::outgoing::Outgoing;
 use crate::reactor::Reactor;
+use crate::receive_limit::ReceiveLimit;
 use crate::request::Request;
 use crate::slots::Key;
 use crate::socket_options;
@@ -81,6 +83,7 @@ impl Ring {
             copied_bytes: Cell::new(0),
             end: Cell::new(None),
             receiving: Cell::new(Receiving::Idle),
+            limit: ReceiveLimit::default(),
             waiter: RefCell::default(),
             listed_unread: Cell::new(false),
             listed_starved: Cell::new(false),
@@ -320,6 +323,7 @@ pub(crate) struct SocketState {
     /// `END_OF_STREAM` or an error number, once the stream is over.
     end: Cell<Option<i32>>,
     receiving: Cell<Receiving>,
+    pub(crate) limit: ReceiveLimit,
     waiter: RefCell<Option<Waker>>,
     /// In the reactor's list of sockets with something queued.
     listed_unread: Cell<bool>,
@@ -371,16 +375,20 @@ impl SocketState {
     /// scarce anything does, and is copied out of them. Returns whether the socket is to be looked at again.
     pub(crate) fn rest_if_unread(&self, reactor: &Reactor, scarce: bool) -> bool {
         let unread = !self.queue.borrow().is_empty();
-        if unread
-            && (scarce || self.is_full())
-            && let Receiving::Armed(key) = self.receiving.get()
-        {
-            reactor.cancel(key);
-            self.receiving.set(Receiving::Stopping);
+        if unread && (scarce || self.is_full()) {
+            self.stop_receiving(reactor);
         }
         let again = unread && !(scarce && self.copy_out(reactor));
         self.listed_unread.set(again);
         again
+    }
+
+    /// A reader that waits is woken when the receive has ended, and starts another.
+    pub(crate) fn stop_receiving(&self, reactor: &Reactor) {
+        if let Receiving::Armed(key) = self.receiving.get() {
+            reactor.cancel(key);
+            self.receiving.set(Receiving::Stopping);
+        }
     }
 
     /// Moves what is queued into memory of its own; false if there is none to be had. If that would be too much, over all sockets, this one
@@ -490,18 +498,22 @@ impl SocketState {
     }
 
     fn arm(self: &Rc<Self>, reactor: &Reactor) {
+        let is_limited = reactor.limits_receives.get();
+        self.limit.begin(is_limited, reactor.receive_buffer_bytes);
         self.receiving.set(Receiving::Armed(
             reactor.start(InFlight::Receive(Rc::clone(self))),
         ));
     }
 
     fn enqueue(self: &Rc<Self>, reactor: &Reactor, bytes: Slice) {
+        self.limit.received(bytes.len());
         self.queued_bytes.set(self.queued_bytes.get() + bytes.len());
         self.queue.borrow_mut().push_back(bytes);
         self.list_unread(reactor);
     }
 
     fn put_in_front(self: &Rc<Self>, reactor: &Reactor, bytes: Slice) {
+        self.limit.reset();
         // Counted as if it were copied already, so that those that are counted stay in front.
         reactor
             .unread_bytes

@@ -29,6 +29,7 @@ use crate::shard::Shard;
 use crate::shard::message::{ClientHandoff, Message};
 use crate::task::boxed::boxed;
 use crate::task::pace;
+use rustix::io::Errno;
 use smallvec::SmallVec;
 use std::cell::Cell;
 use std::io;
@@ -182,6 +183,11 @@ fn exceeded_limit<I: Io>(shard: &Shard<I>, error: &RequestError) -> Option<&'sta
             shard.budgets.request_elements() < REQUEST_ELEMENTS_MAX
         }
         RequestError::TooLarge(_) => false,
+        RequestError::Frame(FrameError::Io(error))
+            if Errno::from_io_error(error) == Some(Errno::NOBUFS) =>
+        {
+            return Some("unread requests found no memory; raise --memory");
+        }
         _ => return None,
     };
     Some(if more_memory_helps {

@@ -70,6 +70,7 @@ pub(super) fn attempt(key: Key, operations: &mut Operations<'_>) -> Progress {
         Some(InFlight::Receive(socket)) => receive(
             key,
             socket.descriptor(),
+            socket.limit.current(),
             operations.receive_buffers,
             completed,
         ),
@@ -103,6 +104,7 @@ fn accept(key: Key, listener: RawFd, completed: &mut Vec<Completion>) -> i32 {
 fn receive(
     key: Key,
     socket: RawFd,
+    bytes_max: Option<usize>,
     buffers: &mut ReceiveBuffers,
     completed: &mut Vec<Completion>,
 ) -> i32 {
@@ -110,13 +112,17 @@ fn receive(
         let Some(buffer) = buffers.next_empty() else {
             return -libc::ENOBUFS;
         };
-        let capacity = buffer.remaining();
+        let capacity = buffer.remaining().min(bytes_max.unwrap_or(usize::MAX));
         // SAFETY: the call points into the buffer, which is borrowed until it returns.
         let result = unsafe { SystemCall::receive(socket, buffer, capacity).run() };
         if result <= 0 {
             return result;
         }
         completed.push(Completion::partial(key, result, buffers.mark_filled()));
+        // A limited receive completes once.
+        if bytes_max.is_some() {
+            return -libc::ECANCELED;
+        }
         if (result as usize) < capacity {
             break;
         }

@@ -234,11 +234,10 @@ fn a_connection_that_is_not_read_does_not_keep_others_from_receiving() {
     });
 }
 
-/// Each of thousands of connections may leave something unread.
-#[test]
-fn what_sockets_have_unread_is_bounded_over_all_of_them() {
-    const CONNECTIONS: usize = 40;
-    const UNREAD_BYTES_MAX: usize = 64 << 10;
+const UNREAD_BYTES_MAX: usize = 64 << 10;
+
+/// Each connection sends 4 KiB to a reader that waits, and then takes nothing.
+fn burst(connections: usize) -> (Ring, Vec<(Socket, TcpStream)>) {
     let ring = Ring::new(RingConfig {
         receive_buffer_bytes: 4096,
         receive_buffers: 8,
@@ -248,16 +247,36 @@ fn what_sockets_have_unread_is_bounded_over_all_of_them() {
         ..RingConfig::default()
     })
     .unwrap();
-    let connections: Vec<(Socket, TcpStream)> = (0..CONNECTIONS).map(|_| connect(&ring)).collect();
+    let connections = Vec::from_iter((0..connections).map(|_| connect(&ring)));
     ring.block_on(async {
         for (socket, _) in &connections {
             poll_once(ring.receive(socket));
         }
         // Nobody reads, so all but a few of the receive buffers are needed for the next ones.
-        for (_, client) in &connections {
+        for (socket, client) in &connections {
+            sleep_ms(&ring, 2).await;
+            poll_once(ring.receive(socket));
             (&*client).write_all(&pattern(4096, 1)).unwrap();
-            sleep_ms(&ring, 5).await;
+            sleep_ms(&ring, 2).await;
         }
+    });
+    (ring, connections)
+}
+
+#[test]
+fn a_burst_beyond_the_unread_limit_stays_in_the_kernel() {
+    let (ring, connections) = burst(40);
+    for (socket, _) in &connections {
+        assert!(ring.block_on(receive_exactly(&ring, socket, 4096)) == pattern(4096, 1));
+    }
+}
+
+/// Each of thousands of connections may leave something unread.
+#[test]
+fn what_sockets_have_unread_is_bounded_over_all_of_them() {
+    const CONNECTIONS: usize = 200;
+    let (ring, connections) = burst(CONNECTIONS);
+    ring.block_on(async {
         let (mut taken, mut failed) = (0, 0);
         for (socket, _) in &connections {
             match ring.receive(socket).await {
