@@ -225,6 +225,12 @@ impl Simulation {
         self.shared.world.borrow_mut().hosts[number].is_disk_steady = true;
     }
 
+    /// Shortens the rare operations that would take longer than this.
+    pub fn limit_disk_stalls(&self, host: &str, ms_max: u64) {
+        let number = self.host(host);
+        self.shared.world.borrow_mut().hosts[number].disk_nanos_max = ms_max * 1_000_000;
+    }
+
     /// Ends [`Self::slow_disk`], also for operations in flight, which could take another minute.
     pub fn restore_disk_speed(&self, host: &str) {
         let number = self.host(host);

@@ -75,6 +75,8 @@ pub(super) struct Host {
     pub(super) disk_slowness: u64,
     /// No operation of its disk takes over twice as long as usual.
     pub(super) is_disk_steady: bool,
+    /// The longest operation of a disk that is not steady.
+    pub(super) disk_nanos_max: u64,
     /// While its disk hangs: the operations that would have finished by now.
     pub(super) hung: Option<Vec<Event>>,
     /// Of the world's clock.
@@ -249,6 +251,7 @@ impl World {
                 power_losses: 0,
                 disk_slowness: 1,
                 is_disk_steady: false,
+                disk_nanos_max: u64::MAX,
                 hung: None,
                 clock_ahead_ms: 0,
             });
@@ -292,7 +295,7 @@ impl World {
         let usual = usual * host.disk_slowness;
         let latency_max = match host.is_disk_steady {
             true => 2 * usual,
-            false => u64::MAX,
+            false => host.disk_nanos_max,
         };
         let id = host.disk.begin(operation);
         self.record(name, &[incarnation.host as u64, id, path, first, second]);

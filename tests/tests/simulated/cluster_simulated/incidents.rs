@@ -3,6 +3,7 @@
 use control_api::ids::{BrokerId, TopicId};
 use control_api::level::Level;
 use dataplane::io::Io;
+use dataplane::log::limits::HUNG_MS;
 use millrace_tests::cluster::client::{Client, answer_reader};
 use millrace_tests::cluster::kinds::Kinds;
 use millrace_tests::cluster::partial_faults::PartialFault;
@@ -32,6 +33,13 @@ fn slow_disk(broker: i32) -> PartialFault {
         broker: BrokerId(broker),
         write_ms: 200,
     }
+}
+
+/// A slow disk stalls for up to 15 s. From `HUNG_MS` on it counts as hung, and rightly leaves the ISR
+/// whatever its peers do. Shorter stalls remain, and must not remove it.
+fn never_hang(rig: &Rig, broker: BrokerId) {
+    let simulation = &rig.cluster.simulation;
+    simulation.limit_disk_stalls(&host(broker), HUNG_MS - 100);
 }
 
 fn write_for(rig: &mut Rig, ms: u64, acks: i16) {
@@ -101,6 +109,7 @@ fn writes_go_on_when_a_leader_loses_its_followers_one_after_the_other() {
 fn write_cached(rig: &mut Rig, slow: &[i32], check: impl Fn(&Rig)) -> u64 {
     rig.write(1);
     for &broker in slow {
+        never_hang(rig, BrokerId(broker));
         slow_disk(broker).set(&rig.cluster, true);
     }
     let mut latency_ms = 0;
@@ -224,6 +233,7 @@ fn the_isr_stays_if_most_replicas_are_slow_or_all_are_needed() {
                 let write_ms = 80;
                 let broker = BrokerId(*broker);
                 PartialFault::SlowDisk { broker, write_ms }.set(&rig.cluster, true);
+                never_hang(&rig, broker);
             }
             let record = rig.record();
             write_for(&mut rig, 20_000, -1);

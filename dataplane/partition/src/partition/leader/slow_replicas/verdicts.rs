@@ -32,7 +32,11 @@ pub struct Waits {
 }
 
 #[derive(Default)]
-pub struct Verdicts(BTreeMap<BrokerId, History>);
+pub struct Verdicts {
+    histories: BTreeMap<BrokerId, History>,
+    /// How long each broker's peers take: a moving average, because a stall repeats one sample.
+    peers_ms: BTreeMap<BrokerId, u64>,
+}
 
 #[derive(Default)]
 struct History {
@@ -52,26 +56,29 @@ impl History {
 
 impl Verdicts {
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.histories.is_empty()
     }
 
     pub fn is_slow(&self, broker: BrokerId) -> bool {
-        self.0.get(&broker).is_some_and(|it| it.is_slow)
+        self.histories.get(&broker).is_some_and(|it| it.is_slow)
     }
 
     pub fn slow(&self) -> impl Iterator<Item = BrokerId> {
-        self.0.keys().copied().filter(|id| self.is_slow(*id))
+        self.histories
+            .keys()
+            .copied()
+            .filter(|id| self.is_slow(*id))
     }
 
     /// Whether it is slow or on probation.
     pub fn is_excluded(&self, broker: BrokerId, now: Instant) -> bool {
-        self.0
+        self.histories
             .get(&broker)
             .is_some_and(|it| now < it.excluded_until)
     }
 
     pub fn begin_probation(&mut self, broker: BrokerId, now: Instant) {
-        let history = self.0.entry(broker).or_default();
+        let history = self.histories.entry(broker).or_default();
         history.excluded_until = history.excluded_until.max(now.after_ms(PROBATION_MS));
     }
 
@@ -84,18 +91,23 @@ impl Verdicts {
         now: Instant,
     ) {
         let is_excluded = self.is_excluded(broker, now);
+        let peers_ms = waits.peers_ms / waits.samples.max(1);
+        let average_ms = self.peers_ms.entry(broker).or_insert(peers_ms);
+        *average_ms = (7 * *average_ms + peers_ms) / 8;
+        let reviews = peers_ms.max(*average_ms) / PEER_MS_PER_REVIEW;
         let limit_ms = waits.samples * threshold_ms + PEER_FACTOR * waits.peers_ms;
         // A broker near the limit would otherwise come and go.
         let limit_ms = if is_excluded { limit_ms / 2 } else { limit_ms };
         let excess_ms = waits.own_ms.saturating_sub(limit_ms) / waits.samples.max(1);
         if excess_ms == 0 || excess_ms <= backlog_bytes() / HEALTHY_BYTES_PER_MS {
-            self.0.entry(broker).and_modify(|it| it.recent <<= 1);
+            self.histories
+                .entry(broker)
+                .and_modify(|it| it.recent <<= 1);
             return;
         }
-        let history = self.0.entry(broker).or_default();
+        let history = self.histories.entry(broker).or_default();
         history.recent = history.recent << 1 | 1;
         history.last_slow = now;
-        let reviews = waits.peers_ms / waits.samples.max(1) / PEER_MS_PER_REVIEW;
         let reviews = reviews.clamp(REVIEWS_MIN.into(), u32::BITS.into()) as u32;
         if !history.is_slow && 8 * history.slow_among(reviews) >= 5 * reviews {
             history.is_slow = true;
@@ -111,7 +123,8 @@ impl Verdicts {
 
     /// Ends what has expired, and forgets the brokers that are not `is_kept`.
     pub fn expire(&mut self, now: Instant, is_kept: impl Fn(BrokerId) -> bool) {
-        self.0.retain(|broker, history| {
+        self.peers_ms.retain(|broker, _| is_kept(*broker));
+        self.histories.retain(|broker, history| {
             history.is_slow &= now < history.excluded_until;
             if now >= history.last_slow.after_ms(QUIET.ms_min) {
                 history.recent = 0;
