@@ -27,10 +27,10 @@ use crate::io::{Instant, Io};
 use crate::limits::{PRODUCE_BATCH_BYTES_MIN, PRODUCE_BYTES_PER_TURN_MAX};
 use crate::partition::Partition;
 use crate::partition::admission::checks::{
-    Admitted, Author, LeaderChange, TailBuffer, Verdict, check_batch, check_lease, check_writable,
-    find_leader,
+    Admitted, Author, check_batch, check_lease, check_writable, find_leader,
 };
 use crate::partition::admission::slow_steps::{Prepared, SlowStep};
+use crate::partition::admission::verdict::{LeaderChange, TailBuffer, Verdict};
 use crate::partition::leader::append::{AppendState, ProduceOutcome, append};
 use crate::partition::leader::cross_shard_appends::ForeignBatch;
 use crate::partition::partitions::Partitions;

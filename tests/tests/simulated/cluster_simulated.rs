@@ -113,12 +113,6 @@ fn one_wrong_clock_deletes_nothing() {
     for_each_seed(3, |seed| drop(run(seed, LENGTH, 3, kinds)));
 }
 
-/// A log is cleaned while one broker's clock is days ahead and another broker is silent.
-#[test]
-fn one_wrong_clock_keeps_no_tombstone() {
-    assert!(run(1_202_933_041, LENGTH, 1, KINDS).acknowledged > 0);
-}
-
 #[test]
 fn a_broker_notices_that_a_directory_is_gone() {
     let kinds = Kinds::of(&[Kind::VanishingDirectory]);

@@ -298,3 +298,9 @@ fn a_copy_of_a_compacted_log_gets_the_values_that_an_unclean_election_brings_bac
         assert_eq!(topic.count(2), Some((KEYS as usize, 0)));
     });
 }
+
+/// A log is cleaned while one broker's clock is days ahead and another broker is silent.
+#[test]
+fn one_wrong_clock_keeps_no_tombstone() {
+    assert!(super::run(1_202_933_041, super::LENGTH, 1, super::KINDS).acknowledged > 0);
+}

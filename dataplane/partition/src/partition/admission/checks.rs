@@ -22,36 +22,13 @@ use crate::partition::admission::recompression::{self, Recompressed};
 use crate::partition::admission::slow_steps::{Prepared, SlowStep, Work, needs};
 use crate::partition::admission::transactional;
 use crate::partition::admission::validation::{self, TakesLong, Validated};
+use crate::partition::admission::verdict::{LeaderChange, TailBuffer, Verdict};
 use crate::partition::errors;
 use crate::partition::partitions::Partitions;
 use crate::partition::placement::routes::{PartitionKey, Place, TopicRoute};
 use config_tables::topic_config::{Origin, is_reserved_topic};
 use control_api::offsets_topic::is_offsets_topic;
 use wire::{Batch, ErrorCode, Records};
-
-/// Why a batch does not pass a check. A check that never waits returns only the error code.
-pub enum Verdict<W> {
-    /// The producer gets this error.
-    Refuse(ErrorCode),
-    /// Nothing was changed. The writer waits for this, and runs the checks again.
-    Wait(W),
-}
-
-impl<W> From<ErrorCode> for Verdict<W> {
-    fn from(error: ErrorCode) -> Self {
-        Verdict::Refuse(error)
-    }
-}
-
-pub enum LeaderChange {
-    /// The partition is moving to another shard.
-    Move,
-    /// This broker was just elected, and has not begun its leader epoch.
-    Election,
-}
-
-/// The log has no memory for the batch. [`Partition::room`] waits for some.
-pub struct TailBuffer;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Author {

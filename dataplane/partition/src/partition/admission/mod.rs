@@ -13,3 +13,4 @@ pub mod slow_steps;
 pub mod tickets;
 pub(super) mod transactional;
 pub mod validation;
+pub mod verdict;

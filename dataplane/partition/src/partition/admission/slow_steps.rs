@@ -3,8 +3,8 @@
 use crate::connection::frame_memory::{FrameMemory, SharedRecords};
 use crate::io::{ClockReading, Io};
 use crate::partition::admission::bad_records::{BadRecords, RecordRules};
-use crate::partition::admission::checks::Verdict;
 use crate::partition::admission::recompression::{Recompressed, Recompression};
+use crate::partition::admission::verdict::Verdict;
 use crate::partition::partitions::Partitions;
 use config_tables::topic_config::TopicConfig;
 use std::rc::Rc;

@@ -3,10 +3,10 @@
 use crate::io::Io;
 use crate::log::Appended;
 use crate::partition::Partition;
-use crate::partition::admission::checks::{TailBuffer, Verdict};
 use crate::partition::admission::interruption::Gap;
 use crate::partition::admission::tickets::{Ticket, UNVERIFIED};
 use crate::partition::admission::validation::Validated;
+use crate::partition::admission::verdict::{TailBuffer, Verdict};
 use crate::partition::partitions::Partitions;
 use crate::partition::placement::routes::TopicRoute;
 use wire::{Batch, ErrorCode};

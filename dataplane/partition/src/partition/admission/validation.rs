@@ -4,9 +4,9 @@
 use crate::io::ClockReading;
 use crate::log::limits::BATCH_BYTES_MAX;
 use crate::partition::admission::bad_records::allowed_timestamps;
-use crate::partition::admission::checks::Verdict;
 use crate::partition::admission::compressed_records::Inspector;
 use crate::partition::admission::tickets::Ticket;
+use crate::partition::admission::verdict::Verdict;
 use config_tables::topic_config::{TimestampType, TopicConfig};
 use wire::{Batch, ErrorCode, NO_TIMESTAMP, RecordTimes, Records};
 

@@ -3,11 +3,10 @@
 use crate::io::{Instant, Io};
 use crate::log::{Acknowledgement, Appended, Level, WaitError};
 use crate::partition::Partition;
-use crate::partition::admission::checks::{
-    History, TailBuffer, Verdict, check_history, judge_append_error,
-};
+use crate::partition::admission::checks::{History, check_history, judge_append_error};
 use crate::partition::admission::lease::LeaseState;
 use crate::partition::admission::validation::Validated;
+use crate::partition::admission::verdict::{TailBuffer, Verdict};
 use crate::partition::partitions::Partitions;
 use crate::partition::placement::routes::TopicRoute;
 use std::rc::Rc;

@@ -6,9 +6,10 @@
 use crate::connection::frame_memory::SharedRecords;
 use crate::io::{Instant, Io};
 use crate::limits::FRAME_PIECES_MAX;
-use crate::partition::admission::checks::{TailBuffer, Verdict, check_lease};
+use crate::partition::admission::checks::check_lease;
 use crate::partition::admission::tickets::Ticket;
 use crate::partition::admission::validation::Validated;
+use crate::partition::admission::verdict::{TailBuffer, Verdict};
 use crate::partition::leader::append::{AppendState, ProduceOutcome, append};
 use crate::partition::partitions::Partitions;
 use crate::partition::placement::routes::{PartitionKey, Place};

@@ -9,8 +9,8 @@ use crate::log::{
     ProducerTransaction, WaitError,
 };
 use crate::metrics::transactions::TransactionMetrics;
-use crate::partition::admission::checks::{TailBuffer, Verdict};
 use crate::partition::admission::tickets::last_marker;
+use crate::partition::admission::verdict::{TailBuffer, Verdict};
 use crate::partition::leader::acks::Acks;
 use crate::partition::leader::marker_flush::flush_markers;
 use crate::partition::leader::role::LeaderRole;
