@@ -241,6 +241,10 @@ pub const fn one(_version: u8) -> u8 {
 ///
 /// `16 Name(Body) was [1 below 3: OldBody]` is kind 16, of version 1 below feature level 3, when its archive is one of
 /// `OldBody`, and of version 2 from then on. Fields of a variant are archived as a tuple of them.
+/// Their old form converts from a tuple of references, and into a tuple of values.
+///
+/// A variant that older levels write as another variant needs `below 12 write downgrade;` after the
+/// enum, where `downgrade` returns that other variant. `read upgrade;` converts it back.
 #[macro_export]
 macro_rules! formats {
     (struct $type:ty: $kind:literal $(was [$($old:literal below $below:literal: $was:ty),+])?) => {
@@ -285,7 +289,7 @@ macro_rules! formats {
             $({ $($field:ident: $field_type:ty),+ $(,)? })?
             $(was [$($old:literal below $below:literal: $was:ty),+])?
         ),+ $(,)?
-    }) => {
+    } $(below $downgrade_below:literal write $downgrade:path; $(read $upgrade:path;)?)?) => {
         impl $crate::codec::Format for $type {
             const KINDS: &'static [$crate::codec::Kind] = &[$($crate::codec::Kind {
                 kind: $kind,
@@ -294,11 +298,15 @@ macro_rules! formats {
             }),+];
 
             fn write(&self, level: $crate::level::Level, bytes: Vec<u8>) -> Vec<u8> {
+                $(if level.0 < $downgrade_below && let Some(old) = $downgrade(self) {
+                    return $crate::codec::Format::write(&old, level, bytes);
+                })?
                 match self {
                     $($crate::formats!(@pattern $type $variant body $(($body))? $({ $($field),+ })?) => {
+                        let _current = $crate::formats!(@refer body $(($body))? $({ $($field),+ })?);
                         $($(if level.0 < $below {
                             let tag = $crate::codec::Tag { kind: $kind, version: $old };
-                            let old = <$was>::from(body);
+                            let old = <$was>::from(_current);
                             return $crate::codec::write_archive(tag, level, bytes, &old);
                         })+)?
                         let version = 1 $($(+ $crate::codec::one($old))+)?;
@@ -318,21 +326,19 @@ macro_rules! formats {
                     let (found, wanted) = (tag.kind, Self::KINDS[0].kind);
                     return Err($crate::codec::CodecError::Foreign { found, wanted });
                 };
-                match (tag.kind, tag.version) {
-                    $($($(($kind, $old) => {
-                        let old = $crate::codec::read_archive::<$was>(archive)?;
-                        Ok($type::$variant(old.into()))
-                    })+)?)+
-                    $(($kind, version) => $crate::formats!(
-                        @build $type $variant (kind, version, archive)
+                let version = tag.version;
+                match tag.kind {
+                    $($kind => $crate::formats!(
+                        @build $type $variant (kind, version, archive [$($($old: $was),+)?])
                         $(($body))? $({ $($field: $field_type),+ })?
                     ),)+
                     // It was found above.
-                    (found, _) => {
+                    found => {
                         let wanted = kind.kind;
                         Err($crate::codec::CodecError::Foreign { found, wanted })
                     }
                 }
+                $($(.map($upgrade))?)?
             }
         }
     };
@@ -344,17 +350,24 @@ macro_rules! formats {
     (@borrow $name:ident ($body:ty)) => { $name };
     (@borrow $name:ident { $($field:ident),+ }) => { &($($crate::codec::ByRef($field),)+) };
     (@borrow $name:ident) => { &() };
-    (@build $type:ident $variant:ident ($kind:ident, $version:ident, $archive:ident) ($body:ty)) => {
-        $crate::codec::read_newest::<$body>($kind, $version, $archive).map($type::$variant)
+    (@refer $name:ident ($body:ty)) => { $name };
+    (@refer $name:ident { $($field:ident),+ }) => { ($($field,)+) };
+    (@refer $name:ident) => { &() };
+    (@build $type:ident $variant:ident $input:tt ($body:ty)) => {
+        $crate::formats!(@read $input $body).map($type::$variant)
     };
-    (@build $type:ident $variant:ident ($kind:ident, $version:ident, $archive:ident)
-        { $($field:ident: $field_type:ty),+ }
-    ) => {
-        $crate::codec::read_newest::<($($field_type,)+)>($kind, $version, $archive)
+    (@build $type:ident $variant:ident $input:tt { $($field:ident: $field_type:ty),+ }) => {
+        $crate::formats!(@read $input ($($field_type,)+))
             .map(|($($field,)+)| $type::$variant { $($field),+ })
     };
-    (@build $type:ident $variant:ident ($kind:ident, $version:ident, $archive:ident)) => {
-        $crate::codec::read_newest::<()>($kind, $version, $archive).map(|()| $type::$variant)
+    (@build $type:ident $variant:ident $input:tt) => {
+        $crate::formats!(@read $input ()).map(|()| $type::$variant)
+    };
+    (@read ($kind:ident, $version:ident, $archive:ident [$($old:literal: $was:ty),*]) $body:ty) => {
+        match $version {
+            $($old => $crate::codec::read_archive::<$was>($archive).map(<$body>::from),)*
+            _ => $crate::codec::read_newest::<$body>($kind, $version, $archive),
+        }
     };
 }
 
