@@ -28,6 +28,7 @@ use values::{
 
 mod backup;
 mod balancing;
+mod level_11;
 mod log_start;
 mod mirror;
 mod packed_ids;

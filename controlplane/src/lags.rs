@@ -15,16 +15,10 @@ pub(crate) type KnownEnds = HashMap<(TopicId, u32), Range<i64>>;
 pub struct LogEnds(Mutex<KnownEnds>);
 
 impl LogEnds {
-    /// A partition that is listed twice in a row has its log start first. Brokers of earlier releases list only the end.
     pub fn hear(&self, ends: &[LogEnd]) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let place = |entry: &LogEnd| (entry.topic, entry.partition);
-        for entries in ends.chunk_by(|one, other| place(one) == place(other)) {
-            match entries {
-                [end] => known.insert(place(end), 0..end.offset),
-                [start, .., end] => known.insert(place(end), start.offset..end.offset),
-                [] => None,
-            };
+        for end in ends {
+            known.insert((end.topic, end.partition), end.log_start..end.offset);
         }
     }
 

@@ -174,11 +174,12 @@ pub struct ConsumersChange {
     pub timestamp_ms: i64,
 }
 
-/// Where the log of a partition ends for consumers, as its leader says. In a report, an entry with the log start may come right before it.
+/// Where the log of a partition ends for consumers, as its leader says.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogEnd {
     pub topic: TopicId,
     pub partition: u32,
+    pub log_start: i64,
     pub offset: i64,
 }
 

@@ -10,6 +10,7 @@ pub mod calls;
 pub mod client;
 pub mod clock;
 pub mod codec;
+pub mod compat;
 pub mod cordon;
 mod digest;
 pub mod failures;

@@ -254,6 +254,7 @@ pub(super) fn requests() -> Vec<Request> {
         Request::ReportLogEnds(vec![LogEnd {
             topic: TOPIC,
             partition: 2,
+            log_start: 7,
             offset: 42,
         }]),
     ]

@@ -303,6 +303,7 @@ mod tests {
         ends.hear(&[LogEnd {
             topic: TOPIC,
             partition: 0,
+            log_start: 0,
             offset: 9,
         }]);
         let mut text = String::new();
@@ -370,6 +371,7 @@ mod tests {
         let end = |partition, offset| LogEnd {
             topic: TOPIC,
             partition,
+            log_start: 0,
             offset,
         };
         // What was committed may be ahead of what was heard.
@@ -393,7 +395,10 @@ millrace_consumer_group_total_lag{consumergroup="a\"b"} 4
         let without_help = text.lines().filter(|line| !line.starts_with("# HELP"));
         assert!(without_help.eq(expected.lines()), "{text}");
 
-        ends.hear(&[end(0, 8), end(0, 9)]);
+        ends.hear(&[LogEnd {
+            log_start: 8,
+            ..end(0, 9)
+        }]);
         text.clear();
         page(&mut text, &image, &ends, &offsets, 10);
         let after_deletion = r#"kafka_consumergroup_lag_sum{consumergroup="a\"b",topic="t"} 1"#;

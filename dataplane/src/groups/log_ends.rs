@@ -23,9 +23,7 @@ pub(crate) async fn report<I: Io>(shard: Rc<Shard<I>>) {
             continue;
         }
         for ends in log_sizes::ends_led_here(&shard).chunks(PARTITIONS_PER_REPORT) {
-            let entries = ends
-                .iter()
-                .flat_map(|(key, end)| entries(&shard, *key, *end));
+            let entries = ends.iter().map(|(key, end)| entry(&shard, *key, *end));
             let request = ReportLogEnds(entries.collect());
             // What is missing comes with the next one.
             let _ = shard.peers.call_controller(request).await;
@@ -33,17 +31,12 @@ pub(crate) async fn report<I: Io>(shard: Rc<Shard<I>>) {
     }
 }
 
-/// The log start if it is above 0, then the end. Controllers of earlier releases keep only the last entry of a partition.
-fn entries<I: Io>(
-    shard: &Shard<I>,
-    key: PartitionKey,
-    end: Offset,
-) -> impl Iterator<Item = LogEnd> {
+fn entry<I: Io>(shard: &Shard<I>, key: PartitionKey, end: Offset) -> LogEnd {
     let start = shard.open_partition(key).map(|it| it.earliest_offset());
-    let offsets = start.filter(|start| start.0 > 0).into_iter().chain([end]);
-    offsets.map(move |offset| LogEnd {
+    LogEnd {
         topic: key.topic,
         partition: key.partition as u32,
-        offset: offset.0,
-    })
+        log_start: start.map_or(0, |it| it.0),
+        offset: end.0,
+    }
 }

@@ -17,6 +17,7 @@ use super::{
 use crate::backup::BackupChange;
 use crate::balancing::{BalancerStatus, ShardReport};
 use crate::clock::{ClockBounds, ClockStatus};
+use crate::compat::log_ends::LogEndsV1;
 use crate::failures::FailureKind;
 use crate::frame::{META_GROUP as META, OFFSETS_GROUP as OFFSETS};
 use crate::groups::parts::{GroupPage, PageStart};
@@ -197,7 +198,7 @@ calls! {
     /// Linearizable. The groups that have changed since the call that returned this cursor. The leader remembers one cursor.
     59 ListChangedOffsets { cursor: Option<u64> } -> ChangedOffsets, OFFSETS, Level::SHARE_GROUPS;
     /// For the leader's lag metrics. It is not stored.
-    45 ReportLogEnds(ends: Vec<LogEnd>) -> (), OFFSETS, Level::FIRST;
+    45 ReportLogEnds(ends: Vec<LogEnd>) was [1 below 12: LogEndsV1] -> (), OFFSETS, Level::FIRST;
 
     // Groups.
 

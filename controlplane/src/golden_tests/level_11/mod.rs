@@ -1,0 +1,35 @@
+//! Today's values have the bytes of release 0.4.0 at feature level 11.
+//!
+//! The tests spell out the old bytes as tuples, which are archived as the old structs were. So they
+//! do not depend on the conversions that they check.
+
+mod log_ends;
+
+use super::golden;
+use control_api::codec::{self, Encode, Format, Tag};
+use control_api::level::Level;
+use std::fmt::Debug;
+
+const LEVEL: Level = Level(11);
+
+/// Version 1 of a kind.
+fn old_bytes(kind: u8, body: &impl Encode) -> Vec<u8> {
+    codec::write_archive(Tag { kind, version: 1 }, LEVEL, Vec::new(), body)
+}
+
+#[track_caller]
+fn assert_old_form<T: Format + PartialEq + Debug>(value: &T, old: &[u8]) {
+    assert_eq!(codec::encode_at(LEVEL, value), old);
+    assert_eq!(codec::decode::<T>(old).as_ref(), Ok(value));
+    let new = codec::encode_at(Level::SAFE_DEFAULTS, value);
+    assert_ne!(new, old);
+    assert_eq!(codec::decode::<T>(&new).as_ref(), Ok(value));
+}
+
+/// A released golden file is written again as it was read.
+#[track_caller]
+fn assert_rewritten<T: Format>(file: &str) {
+    let stored = golden(file, || panic!("{file} is gone"));
+    let value: T = codec::decode(&stored).unwrap();
+    assert_eq!(codec::encode_at(LEVEL, &value), stored, "{file}");
+}
