@@ -182,7 +182,6 @@ async fn report_failure<I: Io>(shard: &Shard<I>) {
         let repair = ResolveFailure {
             broker: shard.broker,
             kind: FailureKind::ObjectStore,
-            text: String::new(),
         };
         // Otherwise the report expires.
         let _ = shard.peers.call_controller(repair).await;

@@ -2,11 +2,7 @@
 
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// A text of [`FailureKind::ObjectStore`] that goes on with one word, a colon and the finding.
-pub const BACKUP_PREFIX: &str = "backup ";
-/// A text of [`FailureKind::ObjectStore`] about a store that works but gives no guarantee.
-pub const UNRELIABLE_STORE_PREFIX: &str = "unreliable: ";
-
+/// Archives hold a variant's position, so new variants go last.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FailureKind {
     /// A request to the object store failed.
@@ -15,7 +11,7 @@ pub enum FailureKind {
     DeadLetters,
     /// A partition leader cannot fetch from a mirror's source.
     Mirror,
-    /// The broker is at its connection limit. This kind and the later ones need feature level 12.
+    /// The broker is at its connection limit. This kind and the next three need feature level 12.
     RefusedConnection,
     /// A request was beyond a limit on size.
     RefusedRequest,
@@ -23,4 +19,15 @@ pub enum FailureKind {
     SlowClient,
     /// The broker is close to its memory limit.
     MemoryPressure,
+    /// The object store works, but gives no guarantee.
+    UnreliableStore,
+    BackupLate,
+    /// A first copy, or one after a pause, advances.
+    BackupCatchingUp,
+    /// A stored cut leaves partitions behind, or lacks objects.
+    BackupIncomplete,
+    /// Several rounds in a row have failed.
+    BackupFailed,
+    BackupLoadFailed,
+    BackupLoadLostRecords,
 }

@@ -57,8 +57,7 @@ fn report() -> BackupChange {
 pub(super) fn requests() -> Vec<Request> {
     let resolved = Request::ResolveFailure {
         broker: registered().id,
-        kind: FailureKind::ObjectStore,
-        text: "backup late: ".to_owned(),
+        kind: FailureKind::BackupLate,
     };
     vec![Request::ChangeBackup(report()), resolved]
 }

@@ -62,7 +62,7 @@ pub(super) fn requests() -> Vec<Request> {
         Request::ChangeTiers { broker, changes },
         Request::ReportFailure {
             broker: broker.id,
-            kind: control_api::failures::FailureKind::ObjectStore,
+            kind: control_api::failures::FailureKind::BackupLoadLostRecords,
             text: "denied".to_owned(),
         },
         Request::DescribeFailures,

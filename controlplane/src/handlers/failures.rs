@@ -4,7 +4,8 @@ use super::reports::Failures;
 use super::{Backend, Handlers, RaftGroup};
 use crate::meta::MetaState;
 use control_api::calls::{DescribeFailures, Handler, Outcome, ReportFailure, ResolveFailure};
-use control_api::failures::{BACKUP_PREFIX, FailureKind, UNRELIABLE_STORE_PREFIX};
+use control_api::failures::FailureKind;
+use control_api::ids::BrokerId;
 use control_api::message::ControlError;
 use std::collections::BTreeMap;
 use std::sync::{MutexGuard, PoisonError};
@@ -20,8 +21,8 @@ impl<B: Backend> Handler<ReportFailure> for Handlers<B> {
         if !(self.0).meta(|state| state.image().brokers.contains_key(&call.broker)) {
             return Err(ControlError::UnknownBroker);
         }
-        let (subject, text) = subject_of(&call);
-        let text = text.chars().take(TEXT_CHARS_MAX).collect();
+        let subject = subject_of(call.broker, call.kind);
+        let text = call.text.chars().take(TEXT_CHARS_MAX).collect();
         self.failures().insert(subject, (self.0.now(), text));
         Ok(())
     }
@@ -30,9 +31,7 @@ impl<B: Backend> Handler<ReportFailure> for Handlers<B> {
 impl<B: Backend> Handler<ResolveFailure> for Handlers<B> {
     async fn handle(&self, call: ResolveFailure) -> Outcome<ResolveFailure> {
         self.0.require_leader(RaftGroup::Meta)?;
-        let ResolveFailure { broker, kind, text } = call;
-        let (subject, _) = subject_of(&ReportFailure { broker, kind, text });
-        self.failures().remove(&subject);
+        self.failures().remove(&subject_of(call.broker, call.kind));
         Ok(())
     }
 }
@@ -51,36 +50,24 @@ impl<B: Backend> Handler<DescribeFailures> for Handlers<B> {
     }
 }
 
-/// The phrase under which `status` shows a report, and the rest of its text.
-fn subject_of(ReportFailure { broker, kind, text }: &ReportFailure) -> (String, &str) {
-    let subject = match kind {
-        FailureKind::ObjectStore => {
-            if let Some(rest) = text.strip_prefix(UNRELIABLE_STORE_PREFIX) {
-                return ("object store: tested".to_owned(), rest);
-            }
-            match text
-                .strip_prefix(BACKUP_PREFIX)
-                .and_then(|it| it.split_once(": "))
-            {
-                Some(("late", rest)) => return ("backup: was late".to_owned(), rest),
-                Some(("catching up", rest)) => return ("backup: was catching up".to_owned(), rest),
-                Some(("incomplete", rest)) => return ("backup: was incomplete".to_owned(), rest),
-                Some(("failed", rest)) => return ("backup: a round failed".to_owned(), rest),
-                Some(("lost", rest)) => return ("backup: a restore lost records".to_owned(), rest),
-                Some(("restore", rest)) => {
-                    return (format!("backup: a load of broker {broker} failed"), rest);
-                }
-                _ => format!("object store: a request of broker {broker} failed"),
-            }
-        }
+/// The phrase under which `status` shows a report.
+fn subject_of(broker: BrokerId, kind: FailureKind) -> String {
+    match kind {
+        FailureKind::ObjectStore => format!("object store: a request of broker {broker} failed"),
+        FailureKind::UnreliableStore => "object store: tested".to_owned(),
+        FailureKind::BackupLate => "backup: was late".to_owned(),
+        FailureKind::BackupCatchingUp => "backup: was catching up".to_owned(),
+        FailureKind::BackupIncomplete => "backup: was incomplete".to_owned(),
+        FailureKind::BackupFailed => "backup: a round failed".to_owned(),
+        FailureKind::BackupLoadFailed => format!("backup: a load of broker {broker} failed"),
+        FailureKind::BackupLoadLostRecords => "backup: a restore lost records".to_owned(),
         FailureKind::Mirror => format!("mirror: a fetch of broker {broker} failed"),
         FailureKind::DeadLetters => format!("dead letters: broker {broker} could not write some"),
         FailureKind::RefusedConnection => format!("limit: broker {broker} refused a connection"),
         FailureKind::RefusedRequest => format!("limit: broker {broker} refused a request"),
         FailureKind::SlowClient => format!("limit: broker {broker} disconnected a slow client"),
         FailureKind::MemoryPressure => format!("limit: broker {broker} was short of memory"),
-    };
-    (subject, text)
+    }
 }
 
 impl<B: Backend> Handlers<B> {

@@ -4,6 +4,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use config_tables::backup::BackupConfig;
+use control_api::failures::FailureKind;
 use control_api::ids::{BrokerId, LeaderEpoch};
 use control_api::image::MetadataImage;
 use futures::channel::{mpsc, oneshot};
@@ -30,8 +31,8 @@ pub(crate) struct BackupPort {
     /// In bytes per second, on top of the rate of the remote tiers.
     pub(crate) upload_rate: Cell<u64>,
     pub(crate) loads: RestoreLoads,
-    /// The names of the findings that `status` may still show.
-    pub(crate) reported: RefCell<BTreeSet<&'static str>>,
+    /// The findings that `status` may still show.
+    pub(crate) reported: RefCell<BTreeSet<FailureKind>>,
 }
 
 /// The last word from a coordinator.

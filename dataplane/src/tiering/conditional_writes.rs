@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use control_api::calls::ReportFailure;
-use control_api::failures::{FailureKind, UNRELIABLE_STORE_PREFIX};
+use control_api::failures::FailureKind;
 
 use crate::io::Io;
 use crate::io::objects::StoreError;
@@ -31,8 +31,8 @@ pub(super) async fn watch<I: Io>(shard: Rc<Shard<I>>) {
         for _ in 0..REPORTS_PER_TEST {
             let report = ReportFailure {
                 broker: shard.broker,
-                kind: FailureKind::ObjectStore,
-                text: format!("{UNRELIABLE_STORE_PREFIX}it {TEXT}"),
+                kind: FailureKind::UnreliableStore,
+                text: format!("it {TEXT}"),
             };
             // If the report is lost, the next one is shown.
             let _ = shard.peers.call_controller(report).await;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use anyhow::{Result, bail, ensure};
 use control_api::calls::RenewStoreClaim;
+use control_api::failures::FailureKind;
 use control_api::image::BrokerRecord;
 use control_api::level::Level;
 use control_api::tiering::{ClaimRenewal, StoreClaim};
@@ -16,7 +17,7 @@ use futures::{TryStreamExt, stream};
 
 use super::backup::coordinator::{Coordinator, Retry, Round};
 use super::backup::decisions::Decisions;
-use super::backup::monitor::{self, Finding};
+use super::backup::monitor;
 use super::cleanup::{Cleanup, Kept};
 use super::conditional_writes;
 use super::garbage::Garbage;
@@ -165,7 +166,7 @@ pub(super) async fn run<I: Io>(
             since = if has_backup { started } else { io.now() };
             intervals = 1;
             backoff_ms = 0;
-            monitor::resolve(&shard, Finding::Failed).await;
+            monitor::resolve(&shard, FailureKind::BackupFailed).await;
             continue;
         };
         backoff_ms = match has_backup {
@@ -186,7 +187,7 @@ pub(super) async fn run<I: Io>(
                 "cannot store a metadata snapshot in the object store; retrying"
             );
             if has_backup && backoff_ms == BACKUP_BACKOFF.ms_max {
-                monitor::report(&shard, Finding::Failed, &error).await;
+                monitor::report(&shard, FailureKind::BackupFailed, &error).await;
             }
         }
     }

@@ -17,6 +17,7 @@ use super::{
 use crate::backup::BackupChange;
 use crate::balancing::{BalancerStatus, ShardReport};
 use crate::clock::{ClockBounds, ClockStatus};
+use crate::compat::failures::FailureV1;
 use crate::compat::log_ends::LogEndsV1;
 use crate::failures::FailureKind;
 use crate::frame::{META_GROUP as META, OFFSETS_GROUP as OFFSETS};
@@ -137,11 +138,12 @@ calls! {
     /// Commits manifests and log starts of tiered partitions that the broker leads.
     53 ChangeTiers { broker: RegisteredBroker, changes: Vec<TierChange> } -> Results [changes], META, Level::TIERING;
     /// It is not stored.
-    54 ReportFailure { broker: BrokerId, kind: FailureKind, text: String } -> (), META, Level::TIERING;
+    54 ReportFailure { broker: BrokerId, kind: FailureKind, text: String } was [1 below 12: FailureV1]
+        -> (), META, Level::TIERING;
     /// The recent ones, by a phrase that names the kind and the broker.
     55 DescribeFailures -> BTreeMap<String, String>, META, Level::TIERING;
     /// Withdraws the report that `ReportFailure` would make of the same fields.
-    70 ResolveFailure { broker: BrokerId, kind: FailureKind, text: String } -> (), META, Level::SAFE_DEFAULTS;
+    70 ResolveFailure { broker: BrokerId, kind: FailureKind } -> (), META, Level::SAFE_DEFAULTS;
     71 ChangeBackup(change: BackupChange) -> (), META, Level::SAFE_DEFAULTS;
     56 RenewStoreClaim(renewal: ClaimRenewal) -> (), META, Level::TIERING;
     /// Returns one result.

@@ -3,4 +3,5 @@
 //! Only decoders, encoders and `apply` import this module. The old forms also arrive at level 12,
 //! from a command-line tool or from a broker whose metadata is behind, so a conversion loses nothing.
 
+pub(crate) mod failures;
 pub(crate) mod log_ends;

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use anyhow::{Result, bail, ensure};
+use control_api::failures::FailureKind;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
@@ -15,7 +16,7 @@ use futures::future::{Either, select};
 
 use super::cut::{self, Cut};
 use super::decisions::Decisions;
-use super::monitor::{self, Finding};
+use super::monitor;
 use super::sweep::Sweep;
 use super::{parent, passes, plan, requests, retained};
 use crate::io::objects::StoreError;
@@ -201,7 +202,7 @@ impl<I: Io> Coordinator<I> {
                 && advanced.iter().any(|key| round.behind.contains_key(key));
             if is_catching_up && round.cut.image.feature_level >= Level::SAFE_DEFAULTS {
                 let text = format!("{} partitions are being copied", round.behind.len());
-                monitor::report(&shard, Finding::CatchingUp, &text).await;
+                monitor::report(&shard, FailureKind::BackupCatchingUp, &text).await;
             }
             // The first copy of a large cluster is stored in steps, so that a restart keeps it.
             let is_step_over =
@@ -423,7 +424,7 @@ impl<I: Io> Coordinator<I> {
             return self.review_paused().await;
         };
         if self.recovery_point_ms > 0 {
-            monitor::resolve(&shard, Finding::CatchingUp).await;
+            monitor::resolve(&shard, FailureKind::BackupCatchingUp).await;
         }
         if let Some((key, obstacle)) = round.behind.first_key_value() {
             let first = monitor::describe(&round.cut.image, *key, obstacle.as_ref());
@@ -433,7 +434,7 @@ impl<I: Io> Coordinator<I> {
             ))
             .await;
         } else {
-            monitor::resolve(&shard, Finding::Incomplete).await;
+            monitor::resolve(&shard, FailureKind::BackupIncomplete).await;
         }
         requests::finish_restore(&shard, &catalog).await;
         requests::finish_loads(&shard, &round.cut).await;
@@ -461,7 +462,7 @@ impl<I: Io> Coordinator<I> {
 
     async fn report_incomplete(&self, reason: &str) {
         tracing::warn!(reason, "the backup is incomplete");
-        monitor::report(&self.shard, Finding::Incomplete, reason).await;
+        monitor::report(&self.shard, FailureKind::BackupIncomplete, reason).await;
     }
 
     /// In a directory that a retained copy shares, only the sweep can tell what is dead.

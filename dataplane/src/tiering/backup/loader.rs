@@ -11,6 +11,7 @@ use std::rc::Rc;
 use anyhow::{Result, anyhow, bail, ensure};
 use control_api::backup::{BackupChange, LOAD_EPOCH_MARGIN, TopicLoad};
 use control_api::calls::ChangeBackup;
+use control_api::failures::FailureKind;
 use control_api::ids::LeaderEpoch;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
@@ -21,7 +22,7 @@ use wire::marker::{self, TransactionMarker};
 use wire::{Batch, BatchHeader, Records, stamp_offset_and_epoch};
 
 use super::lost::{is_lost, read_patiently};
-use super::monitor::{self, Finding};
+use super::monitor;
 use crate::io::objects::StoreError;
 use crate::io::{Io, Slice};
 use crate::log::remote::reader::RemoteReader;
@@ -213,7 +214,7 @@ impl<I: Io> Loader<I> {
             suppressed,
             "the restore from the backup waits; retrying"
         );
-        monitor::report(&self.shard, Finding::LoadFailed, &error).await;
+        monitor::report(&self.shard, FailureKind::BackupLoadFailed, &error).await;
     }
 }
 
@@ -355,7 +356,7 @@ impl<I: Io> Load<'_, I> {
             "an object of the backup is lost; consumers skip its offsets, and open transactions are aborted"
         );
         let text = format!("{partition} has a gap at offset {from}: {error}");
-        monitor::report(self.shard, Finding::LoadLostRecords, &text).await;
+        monitor::report(self.shard, FailureKind::BackupLoadLostRecords, &text).await;
         Ok(())
     }
 

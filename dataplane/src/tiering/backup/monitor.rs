@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use control_api::calls::{ReportFailure, ResolveFailure};
-use control_api::failures::{BACKUP_PREFIX, FailureKind};
+use control_api::failures::FailureKind;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::share::PartitionId;
@@ -50,34 +50,6 @@ impl Gauges {
     }
 }
 
-/// What `status` shows about the backup.
-#[derive(Clone, Copy)]
-pub(crate) enum Finding {
-    Late,
-    /// A first copy, or one after a pause, advances.
-    CatchingUp,
-    /// A stored cut leaves partitions behind, or lacks objects.
-    Incomplete,
-    /// Several rounds in a row have failed.
-    Failed,
-    LoadFailed,
-    LoadLostRecords,
-}
-
-impl Finding {
-    /// By which the controllers know it.
-    fn name(self) -> &'static str {
-        match self {
-            Finding::Late => "late",
-            Finding::CatchingUp => "catching up",
-            Finding::Incomplete => "incomplete",
-            Finding::Failed => "failed",
-            Finding::LoadFailed => "restore",
-            Finding::LoadLostRecords => "lost",
-        }
-    }
-}
-
 pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>) {
     let gauges = Gauges::register(&shard.metrics.families.registry);
     let gauges = gauges.expect("the metrics should be registered only once");
@@ -88,7 +60,7 @@ pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>) {
             shard.backup.announcement.set(None);
             gauges.age.set(0);
             gauges.interval.set(0);
-            resolve(&shard, Finding::Late).await;
+            resolve(&shard, FailureKind::BackupLate).await;
         } else {
             let point_ms = shard.with_image(stored_point_ms);
             gauges.recovery_point.set(point_ms / 1_000);
@@ -103,7 +75,7 @@ async fn watch<I: Io>(shard: &Shard<I>, gauges: &Gauges) {
     let started = io.now();
     let mut next_report = started;
     // An earlier process may have reported it.
-    (shard.backup.reported.borrow_mut()).insert(Finding::Late.name());
+    (shard.backup.reported.borrow_mut()).insert(FailureKind::BackupLate);
     while let Some(interval_ms) = shard.with_image(backup_config).interval_ms
         && !shard.stopping.get()
     {
@@ -127,9 +99,9 @@ async fn watch<I: Io>(shard: &Shard<I>, gauges: &Gauges) {
                     age_ms / 1_000
                 ),
             };
-            report(shard, Finding::Late, &text).await;
+            report(shard, FailureKind::BackupLate, &text).await;
         } else if point_ms > 0 && age_ms <= late_ms {
-            resolve(shard, Finding::Late).await;
+            resolve(shard, FailureKind::BackupLate).await;
         }
         io.sleep_until(io.now().after_ms(REVIEW_MS)).await;
     }
@@ -156,29 +128,28 @@ fn stored_point_ms(image: &MetadataImage) -> i64 {
 }
 
 /// If the report is lost, the next one is shown.
-pub(crate) async fn report<I: Io>(shard: &Shard<I>, finding: Finding, text: &str) {
-    shard.backup.reported.borrow_mut().insert(finding.name());
+pub(crate) async fn report<I: Io>(shard: &Shard<I>, kind: FailureKind, text: &str) {
+    shard.backup.reported.borrow_mut().insert(kind);
     let report = ReportFailure {
         broker: shard.broker,
-        kind: FailureKind::ObjectStore,
-        text: format!("{BACKUP_PREFIX}{}: {text}", finding.name()),
+        kind,
+        text: text.to_owned(),
     };
     let _ = shard.peers.call_controller(report).await;
 }
 
 /// Withdraws this shard's report, if it has made one. Below feature level 12 that has to expire.
-pub(crate) async fn resolve<I: Io>(shard: &Shard<I>, finding: Finding) {
-    let is_reported = shard.backup.reported.borrow().contains(finding.name());
+pub(crate) async fn resolve<I: Io>(shard: &Shard<I>, kind: FailureKind) {
+    let is_reported = shard.backup.reported.borrow().contains(&kind);
     if !is_reported || shard.with_image(|it| it.feature_level) < Level::SAFE_DEFAULTS {
         return;
     }
     let call = ResolveFailure {
         broker: shard.broker,
-        kind: FailureKind::ObjectStore,
-        text: format!("{BACKUP_PREFIX}{}: ", finding.name()),
+        kind,
     };
     if shard.peers.call_controller(call).await.is_ok() {
-        shard.backup.reported.borrow_mut().remove(finding.name());
+        shard.backup.reported.borrow_mut().remove(&kind);
     }
 }
 
