@@ -14,12 +14,14 @@
 //! replica     streams of batches between brokers
 //! shard       what the tasks of a thread share, and what threads ask each other
 //! messages    requests to the group and transaction coordinators
+//! compat      the forms of those messages at older feature levels
 //! settings    the flags that shards read
 //! ```
 //! Each module imports only those below it. All but the broker and the control link is written against the [`io::Io`] trait, so that
 //! the simulator can run it.
 
 pub mod broker;
+mod compat;
 pub mod control;
 mod coordination;
 pub mod groups;

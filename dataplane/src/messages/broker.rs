@@ -3,8 +3,10 @@
 use control_api::ids::{RegisteredBroker, TopicId};
 use control_api::transactions::PartitionId;
 use control_api::transactions::calls::{AdmitRequest, Admitted, MarkerSafety, WriteMarkersRequest};
+use rkyv::{Archive, Deserialize, Serialize};
 
 use super::backup::{BackupRequest, BackupResponse};
+use crate::compat;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum BrokerRequest {
@@ -36,6 +38,32 @@ pub enum BrokerResponse {
     /// For each partition in order, its high watermark or an error code.
     Ends(Vec<Result<i64, i16>>),
     Backup(BackupResponse),
+    Probed(ProbeResponse),
+}
+
+/// What a peer knows about the broker that probes it. New variants go last.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub enum ProbeResponse {
+    /// The peer's metadata is current, and shows the sender as unfenced.
+    Unfenced,
+    /// The peer reaches no controller either, and its metadata shows the sender as unfenced.
+    Supported,
+    /// The peer does not know the sender's registration, or cannot tell whether it is still fenced.
+    Unsupported,
+    Fenced {
+        /// For each topic of the probe in order, whether it exists.
+        topics_exist: Vec<bool>,
+    },
+}
+
+impl ProbeResponse {
+    /// Decodes the response to a probe. `None` if it has an unexpected kind.
+    pub(crate) fn decode(response: BrokerResponse) -> Option<ProbeResponse> {
+        if let BrokerResponse::Probed(probed) = response {
+            return Some(probed);
+        }
+        compat::probe::upgrade(response)
+    }
 }
 
 control_api::formats! {
@@ -57,5 +85,7 @@ control_api::formats! {
         191 Appended,
         183 Ends(Vec<Result<i64, i16>>),
         181 Backup(BackupResponse),
+        179 Probed(ProbeResponse),
     }
+    below 12 write compat::probe::downgrade;
 }

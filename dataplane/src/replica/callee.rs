@@ -151,7 +151,9 @@ async fn handle<I: Io>(shard: &Shard<I>, request: BrokerRequest) -> BrokerRespon
                     .collect(),
             )
         }
-        BrokerRequest::Probe { broker, topics } => probe::respond(&shard.services, broker, &topics),
+        BrokerRequest::Probe { broker, topics } => {
+            BrokerResponse::Probed(probe::respond(&shard.services, broker, &topics))
+        }
         BrokerRequest::Backup(request) => {
             BrokerResponse::Backup(shard.backup.ask_shards(&request).await)
         }

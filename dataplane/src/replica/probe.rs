@@ -14,10 +14,9 @@ use control_api::isolation::is_majority;
 use control_api::level::Level;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use wire::ErrorCode;
 
 use crate::io::{Instant, Io};
-use crate::messages::broker::{BrokerRequest, BrokerResponse};
+use crate::messages::broker::{BrokerRequest, ProbeResponse};
 use crate::shard::broker_calls::{Class, PendingCall};
 use crate::shard::services::Services;
 use crate::task::select;
@@ -27,37 +26,30 @@ const RESPONSE_MS_MAX: u64 = 1_000;
 /// Keeps a probe and its response within a frame.
 const TOPICS_MAX: usize = 50_000;
 
-const EXISTS: Result<i64, i16> = Ok(0);
-const DELETED: Result<i64, i16> = Err(ErrorCode::UnknownTopicId as i16);
-/// The peer reaches no controller either, and its metadata shows the sender as unfenced.
-const SUPPORTED: i16 = ErrorCode::BrokerNotAvailable as i16;
-/// The peer's metadata is current, and shows the sender as unfenced.
-const UNFENCED: i16 = ErrorCode::None as i16;
-const UNSUPPORTED: i16 = ErrorCode::StaleBrokerEpoch as i16;
-
-/// If the broker is known to be fenced, the response is `Ends`, with [`EXISTS`] or [`DELETED`] for
-/// each topic. Otherwise it is `Failed`, with [`SUPPORTED`], [`UNFENCED`] or [`UNSUPPORTED`].
 pub(super) fn respond<I: Io>(
     services: &Services<I>,
     broker: RegisteredBroker,
     topics: &[TopicId],
-) -> BrokerResponse {
+) -> ProbeResponse {
     let image = services.image();
     let record = image.brokers.get(&broker.id);
     let record = record.filter(|it| it.epoch == broker.epoch);
     let is_cut_off = services.lease.is_cut_off(services.io.now());
     if record.is_some_and(|it| !it.fenced) {
-        return BrokerResponse::Failed(if is_cut_off { SUPPORTED } else { UNFENCED });
+        return if is_cut_off {
+            ProbeResponse::Supported
+        } else {
+            ProbeResponse::Unfenced
+        };
     }
     // If this broker is cut off too, its metadata may be older than the sender's.
     if record.is_none() || is_cut_off {
-        return BrokerResponse::Failed(UNSUPPORTED);
+        return ProbeResponse::Unsupported;
     }
-    let state = |topic| match image.topics.contains_key(topic) {
-        true => EXISTS,
-        false => DELETED,
-    };
-    BrokerResponse::Ends(topics.iter().take(TOPICS_MAX).map(state).collect())
+    let exists = |topic| image.topics.contains_key(topic);
+    ProbeResponse::Fenced {
+        topics_exist: topics.iter().take(TOPICS_MAX).map(exists).collect(),
+    }
 }
 
 /// Probes whenever this broker is cut off. One shard runs it.
@@ -128,19 +120,20 @@ async fn probe_all<I: Io>(services: &Services<I>, asked_at: Instant) -> Option<F
     let deadline = asked_at.after_ms(RESPONSE_MS_MAX);
     let brokers = image.live_brokers().count();
     let mut supporters = 1;
-    let states = loop {
-        match select::until(&services.io, deadline, responses.next()).await?? {
-            Ok(BrokerResponse::Ends(states)) => break states,
-            Ok(BrokerResponse::Failed(SUPPORTED)) => supporters += 1,
-            Ok(BrokerResponse::Failed(UNFENCED)) => services.lease.continue_support(asked_at),
-            Ok(_) | Err(_) => {}
+    let topics_exist = loop {
+        let response = select::until(&services.io, deadline, responses.next()).await??;
+        match response.ok().and_then(ProbeResponse::decode) {
+            Some(ProbeResponse::Fenced { topics_exist }) => break topics_exist,
+            Some(ProbeResponse::Supported) => supporters += 1,
+            Some(ProbeResponse::Unfenced) => services.lease.continue_support(asked_at),
+            Some(ProbeResponse::Unsupported) | None => {}
         }
         if is_majority(supporters, brokers) {
             services.lease.support(asked_at);
         }
     };
-    let topics = topics.into_iter().zip(states);
-    let deleted = topics.filter_map(|(id, state)| (state == DELETED).then_some(id));
+    let topics = topics.into_iter().zip(topics_exist);
+    let deleted = topics.filter_map(|(id, exists)| (!exists).then_some(id));
     Some(Fenced {
         deleted_topics: deleted.collect(),
     })

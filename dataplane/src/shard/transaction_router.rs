@@ -84,7 +84,8 @@ impl<I: Io> TransactionRouter<I> {
                 BrokerResponse::MarkersWritten(_)
                 | BrokerResponse::Appended
                 | BrokerResponse::Ends(_)
-                | BrokerResponse::Backup(_),
+                | BrokerResponse::Backup(_)
+                | BrokerResponse::Probed(_),
             )
             | Err(CallError::Unreachable | CallError::Overloaded | CallError::TimedOut) => {
                 Err(ErrorCode::CoordinatorNotAvailable)
@@ -312,7 +313,8 @@ fn marker_results(outcome: Result<BrokerResponse, CallError>, count: usize) -> V
             | BrokerResponse::Admitted(_)
             | BrokerResponse::Appended
             | BrokerResponse::Ends(_)
-            | BrokerResponse::Backup(_),
+            | BrokerResponse::Backup(_)
+            | BrokerResponse::Probed(_),
         )
         | Err(CallError::Unreachable | CallError::Overloaded | CallError::TooLarge) => {
             ErrorCode::BrokerNotAvailable
