@@ -262,6 +262,7 @@ fn is_listing(response: &Response) -> bool {
             | Response::Offsets(_)
             | Response::StableOffsets(_)
             | Response::OffsetPage(_)
+            | Response::ExportPage(_)
             | Response::ChangedOffsets(_)
             | Response::Groups(_)
             | Response::StoredGroups(_)

@@ -20,6 +20,7 @@ use crate::image::{MetadataEvent, MetadataImage, TopicRecord};
 use crate::latency::RoundTrip;
 use crate::level::{Level, Levels};
 use crate::mirror::MirrorStatus;
+use crate::offsets_export::ExportPage;
 use crate::offsets_topic::ChangedOffsets;
 use crate::partitions::{ElectionRefusal, InSyncRefusal, OngoingReassignment, ReassignmentRefusal};
 use crate::recovery::{EpochOutcome, PartitionRecovery};
@@ -96,6 +97,8 @@ pub enum Response {
     Recovery(Vec<PartitionRecovery>),
     Balancer(BalancerStatus),
     OffsetPage(OffsetPage),
+    ExportBegun,
+    ExportPage(ExportPage),
     SharesChanged(Vec<ShareOutcome>),
     Shares(Vec<ShareSummary>),
     ChangedOffsets(ChangedOffsets),
@@ -194,11 +197,14 @@ crate::formats! {
         176 Recovery(Vec<PartitionRecovery>),
         177 Balancer(BalancerStatus),
         178 OffsetPage(OffsetPage),
+        130 ExportBegun,
+        131 ExportPage(ExportPage),
         179 SharesChanged(Vec<ShareOutcome>),
         180 Shares(Vec<ShareSummary>),
         181 ChangedOffsets(ChangedOffsets),
         182 Mirrors(Vec<MirrorStatus>),
     }
+    below 12 write crate::compat::downgrade_response;
 }
 
 /// What follows a `WatchMetadata`.

@@ -6,12 +6,12 @@ use crate::offsets::pinned_export::{self, PinnedExport};
 use crate::offsets::{OffsetsState, export};
 use crate::proposal;
 use control_api::calls::{
-    ChangeBackup, ChangeTiers, ExportOffsets, Handler, Outcome, RenewStoreClaim, RestoreTopic,
-    TopicResults,
+    BeginExport, ChangeBackup, ChangeTiers, ExportOffsets, Handler, Outcome, ReadExport,
+    RenewStoreClaim, RestoreTopic, TopicResults,
 };
 use control_api::message::ControlError;
-use control_api::offsets_export::ExportStep;
-use control_api::tiering::{CHANGES_MAX, OffsetPage};
+use control_api::offsets_export::ExportBegun;
+use control_api::tiering::CHANGES_MAX;
 use std::sync::{MutexGuard, PoisonError};
 use tracing::info;
 
@@ -55,33 +55,24 @@ impl<B: Backend> Handler<ChangeBackup> for Handlers<B> {
 impl<B: Backend> Handler<ExportOffsets> for Handlers<B> {
     async fn handle(&self, call: ExportOffsets) -> Outcome<ExportOffsets> {
         let bytes_max = self.config().pages.group_bytes;
-        match ExportStep::of(&call) {
-            None => (self.scan_offsets(move |it| export::page(it, call.after, bytes_max))).await,
-            Some(ExportStep::Begin { token }) => {
-                let state = self.read_offsets(OffsetsState::clone).await?;
-                // A repeated call may come after the caller has gone on.
-                if self
-                    .pinned_export()
-                    .as_ref()
-                    .is_none_or(|it| it.token != token)
-                {
-                    self.pinned_export()
-                        .replace(PinnedExport::new(token, state));
-                }
-                Ok(OffsetPage::default())
-            }
-            Some(ExportStep::Page { token, number }) => self.pinned_page(token, number).await,
-        }
+        (self.scan_offsets(move |it| export::page(it, call.after, bytes_max))).await
     }
 }
 
-impl<B: Backend> Handlers<B> {
-    fn pinned_export(&self) -> MutexGuard<'_, Option<PinnedExport>> {
-        let pinned = self.0.state().pinned_export.lock();
-        pinned.unwrap_or_else(PoisonError::into_inner)
+impl<B: Backend> Handler<BeginExport> for Handlers<B> {
+    async fn handle(&self, BeginExport { token }: BeginExport) -> Outcome<BeginExport> {
+        let state = self.read_offsets(OffsetsState::clone).await?;
+        let mut pinned = self.pinned_export();
+        // A repeated call may come after the caller has gone on.
+        if pinned.as_ref().is_none_or(|it| it.token != token) {
+            *pinned = Some(PinnedExport::new(token, state));
+        }
+        Ok(ExportBegun)
     }
+}
 
-    async fn pinned_page(&self, token: u64, number: u32) -> Outcome<ExportOffsets> {
+impl<B: Backend> Handler<ReadExport> for Handlers<B> {
+    async fn handle(&self, ReadExport { token, number }: ReadExport) -> Outcome<ReadExport> {
         self.0.require_leader(RaftGroup::Offsets)?;
         let number = number as usize;
         let found = self.pinned_export().as_ref().and_then(|pinned| {
@@ -97,7 +88,7 @@ impl<B: Backend> Handlers<B> {
         let paging = move || pinned_export::page(&state, cursor, bytes_max);
         let page = self.0.run_blocking(paging).await?;
         let mut pinned = self.pinned_export();
-        if page.entries.0.is_empty() {
+        if page.entries.is_empty() {
             pinned.take_if(|it| it.token == token);
         } else if let Some(own) = pinned.as_mut().filter(|it| it.token == token)
             && own.cursors.len() == number + 1
@@ -105,5 +96,12 @@ impl<B: Backend> Handlers<B> {
             own.cursors.push(page.next);
         }
         Ok(page.entries)
+    }
+}
+
+impl<B: Backend> Handlers<B> {
+    fn pinned_export(&self) -> MutexGuard<'_, Option<PinnedExport>> {
+        let pinned = self.0.state().pinned_export.lock();
+        pinned.unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -4,7 +4,7 @@ use super::{Committed, OffsetsState, committed_offset};
 use control_api::groups::Authority;
 use control_api::level::Level;
 use control_api::message::CommittedOffset;
-use control_api::offsets_export::ExtraEntry;
+use control_api::offsets_export::ShareStart;
 use control_api::share::ShareReset;
 use control_api::tiering::{OffsetKey, OffsetPage};
 use std::ops::Bound;
@@ -49,17 +49,6 @@ pub(crate) fn import<'a>(
         ..OffsetsState::default()
     };
     for (group, one) in offsets {
-        if let Some(extra) = ExtraEntry::decode(&one) {
-            if let ExtraEntry::ShareStart { partition, start } = extra {
-                let reset = ShareReset {
-                    starts: vec![(partition, start)],
-                    deleted_topics: Vec::new(),
-                };
-                // The exported state was within the limits.
-                let _ = state.reset_shares(group, Authority::default(), &reset);
-            }
-            continue;
-        }
         let committed = Committed {
             offset: one.offset,
             leader_epoch: one.leader_epoch,
@@ -75,6 +64,22 @@ pub(crate) fn import<'a>(
     }
     state.recount();
     state
+}
+
+/// Adds share groups to an imported state. Each start offset comes with its group.
+pub(crate) fn import_share_starts<'a>(
+    state: &mut OffsetsState,
+    starts: impl Iterator<Item = (&'a str, ShareStart)>,
+) {
+    for (group, ShareStart { partition, start }) in starts {
+        let reset = ShareReset {
+            starts: vec![(partition, start)],
+            deleted_topics: Vec::new(),
+        };
+        // The exported state was within the limits.
+        let _ = state.reset_shares(group, Authority::default(), &reset);
+    }
+    state.recount();
 }
 
 #[cfg(test)]

@@ -10,9 +10,8 @@ use crate::raft::offline::StoppedGroup;
 use anyhow::{Context, ensure};
 use control_api::image::MetadataImage;
 use control_api::message::CommittedOffset;
-use control_api::offsets_export::ExtraEntry;
+use control_api::offsets_export::{ExportPage, ShareStart};
 use control_api::share::PartitionId;
-use control_api::tiering::OffsetPage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -31,7 +30,7 @@ impl Restored {
     /// the `incomplete` partitions.
     pub fn new(
         image: &MetadataImage,
-        pages: &[OffsetPage],
+        pages: &[ExportPage],
         backup_ends: &BTreeMap<PartitionId, i64>,
         incomplete: &BTreeSet<PartitionId>,
         restored_ms: i64,
@@ -44,16 +43,9 @@ impl Restored {
             Some(remote.map(|it| it.end()).max(backup_end).unwrap_or(0))
         };
         let mut lowered_offsets = 0;
-        let groups = pages.iter().flat_map(|page| &page.0);
+        let groups = pages.iter().flat_map(|page| &page.offsets.0);
         let all = groups.flat_map(|(group, all)| all.iter().map(move |it| (group.as_str(), it)));
         let kept = all.filter_map(|(group, committed)| {
-            if let Some(extra) = ExtraEntry::decode(committed) {
-                let ExtraEntry::ShareStart { partition, start } = extra else {
-                    return None;
-                };
-                let start = start.min(end_of(partition)?);
-                return Some((group, ExtraEntry::ShareStart { partition, start }.encode()));
-            }
             let end = end_of((committed.topic, committed.partition))?;
             let mut restored = CommittedOffset {
                 timestamp_ms: restored_ms,
@@ -65,8 +57,16 @@ impl Restored {
             }
             Some((group, restored))
         });
+        let mut offsets = export::import(image.feature_level, kept);
+        let groups = pages.iter().flat_map(|page| &page.share_starts);
+        let all = groups.flat_map(|(group, all)| all.iter().map(move |it| (group.as_str(), it)));
+        let kept = all.filter_map(|(group, exported)| {
+            let start = exported.start.min(end_of(exported.partition)?);
+            Some((group, ShareStart { start, ..*exported }))
+        });
+        export::import_share_starts(&mut offsets, kept);
         Ok(Restored {
-            offsets: export::import(image.feature_level, kept),
+            offsets,
             meta: MetaState::restored(with_margins(image)?, incomplete),
             lowered_offsets,
         })

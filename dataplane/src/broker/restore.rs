@@ -8,11 +8,10 @@ use anyhow::{Context, bail, ensure};
 use config_tables::backup::RESTORE_SEQUENCE;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
-use control_api::message::CommittedOffset;
-use control_api::offsets_export::ExtraEntry;
+use control_api::offsets_export::ExportPage;
 use control_api::secret::Secret;
 use control_api::share::PartitionId;
-use control_api::tiering::{OffsetPage, StoreClaim, StoreClaims};
+use control_api::tiering::{StoreClaim, StoreClaims};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::object_store::read_owner;
@@ -33,7 +32,7 @@ const VERIFICATIONS_MAX: usize = 3;
 /// A snapshot that was read whole.
 pub struct Snapshot {
     pub image: MetadataImage,
-    pub offsets: Vec<OffsetPage>,
+    pub offsets: Vec<ExportPage>,
     /// How many of the cluster's SCRAM users `image` lacks.
     pub missing_users: usize,
     /// Why newer snapshots could not be used.
@@ -174,20 +173,16 @@ impl Snapshot {
             Err(error) if is_lost(&error) => return Ok(()),
             parts => parts?.offsets,
         };
-        let is_from_backup = |entry: &CommittedOffset| {
-            let key = match ExtraEntry::decode(entry) {
-                Some(ExtraEntry::ShareStart { partition, .. }) => partition,
-                Some(_) | None => (entry.topic, entry.partition),
-            };
+        let is_from_backup = |key: PartitionId| {
             let state = self.image.replica_state(key.0, key.1);
             let remote_end = state.and_then(|it| it.remote).map_or(0, |it| it.end());
             (catalog.partitions.get(&key)).is_some_and(|it| it.copy.end >= remote_end)
         };
-        for (_, entries) in of_cut.iter_mut().flat_map(|it| &mut it.0) {
-            entries.retain(is_from_backup);
+        for page in &mut of_cut {
+            page.retain(is_from_backup);
         }
-        for (_, entries) in self.offsets.iter_mut().flat_map(|it| &mut it.0) {
-            entries.retain(|it| !is_from_backup(it));
+        for page in &mut self.offsets {
+            page.retain(|key| !is_from_backup(key));
         }
         self.offsets.append(&mut of_cut);
         Ok(())
@@ -346,7 +341,7 @@ impl Snapshot {
 struct Parts {
     claim: StoredClaim,
     stored: StoredImage,
-    offsets: Vec<OffsetPage>,
+    offsets: Vec<ExportPage>,
     catalog: Option<Catalog>,
 }
 
@@ -368,7 +363,7 @@ async fn read_parts(
     let mut stored = get(store, name(0), StoredImage::decode).await?;
     let pages =
         stream::iter(1..=claim.snapshot.offset_pages).map(|it| get(store, name(it), decode_page));
-    let mut offsets: Vec<OffsetPage> = pages.buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
+    let mut offsets: Vec<ExportPage> = pages.buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
     let mut catalog = None;
     if let Some(backup) = stored.backup.take() {
         let unreadable = |error| corrupt(&name(0), error);

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use anyhow::Result;
-use control_api::calls::ExportOffsets;
+use control_api::calls::{BeginExport, ExportOffsets, ReadExport};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
-use control_api::offsets_export::ExportStep;
+use control_api::offsets_export::ExportPage;
 use control_api::secured::SecretSource;
-use control_api::tiering::{OffsetPage, StoreClaim};
+use control_api::tiering::StoreClaim;
 
 use crate::io::Io;
 use crate::log::remote::snapshot::{BackupParts, SnapshotId, encode_first_part, encode_page};
@@ -51,10 +51,7 @@ impl<'a, I: Io> PartWriter<'a, I> {
         let shard = self.shard;
         let token = (self.image.feature_level >= Level::BACKUP).then(|| shard.io.random_u64());
         if let Some(token) = token {
-            shard
-                .peers
-                .call_controller(ExportStep::Begin { token }.call())
-                .await?;
+            shard.peers.call_controller(BeginExport { token }).await?;
         }
         if let Some(last) = self.store_pages_but_last(token, |_| ()).await? {
             self.store_page(last).await?;
@@ -66,18 +63,19 @@ impl<'a, I: Io> PartWriter<'a, I> {
     pub(super) async fn store_pages_but_last(
         &mut self,
         token: Option<u64>,
-        mut inspect: impl FnMut(&OffsetPage),
-    ) -> Result<Option<OffsetPage>> {
-        let mut last: Option<OffsetPage> = None;
+        mut inspect: impl FnMut(&ExportPage),
+    ) -> Result<Option<ExportPage>> {
+        let mut last: Option<ExportPage> = None;
         for number in 0.. {
-            let call = match token {
-                Some(token) => ExportStep::Page { token, number }.call(),
-                None => ExportOffsets {
-                    after: last.as_ref().and_then(OffsetPage::last_key),
-                },
+            let peers = &self.shard.peers;
+            let page = match token {
+                Some(token) => peers.call_controller(ReadExport { token, number }).await?,
+                None => {
+                    let after = last.as_ref().and_then(|it| it.offsets.last_key());
+                    peers.call_controller(ExportOffsets { after }).await?.into()
+                }
             };
-            let page = self.shard.peers.call_controller(call).await?;
-            if page.0.is_empty() {
+            if page.is_empty() {
                 break;
             }
             inspect(&page);
@@ -88,7 +86,7 @@ impl<'a, I: Io> PartWriter<'a, I> {
         Ok(last)
     }
 
-    async fn store_page(&mut self, page: OffsetPage) -> Result<()> {
+    async fn store_page(&mut self, page: ExportPage) -> Result<()> {
         self.snapshot.offset_pages += 1;
         let level = self.image.feature_level;
         let name = self.part_name(self.snapshot.offset_pages);
@@ -101,7 +99,7 @@ impl<'a, I: Io> PartWriter<'a, I> {
     /// The last part. A backup adds its catalog and the last page.
     pub(super) async fn store_image(
         &self,
-        backup: Option<(Arc<Catalog>, Option<OffsetPage>)>,
+        backup: Option<(Arc<Catalog>, Option<ExportPage>)>,
     ) -> Result<SnapshotId> {
         let secret = match &self.shard.secret {
             SecretSource::File(secret) => Some(secret.clone()),

@@ -34,6 +34,8 @@ macro_rules! calls {
             enum Request {
                 $($kind $call $(($body))? $({ $($field: $field_type),+ })? $(was [$($old below $below: $was),+])?,)+
             }
+            below 12 write crate::compat::downgrade_request;
+            read crate::compat::upgrade_request;
         }
 
         #[allow(unused_variables, reason = "each column may use any field of its row")]

@@ -2,6 +2,7 @@
 
 use crate::balancing::BalancerStatus;
 use crate::clock::{ClockBounds, ClockStatus};
+use crate::compat;
 use crate::groups::parts::GroupPage;
 use crate::groups::{GroupSummaries, StoredGroup};
 use crate::heartbeat::HeartbeatResponse;
@@ -10,6 +11,7 @@ use crate::image::TopicRecord;
 use crate::latency::RoundTrip;
 use crate::message::{CommittedOffset, ControlError, NodeStatus, QuorumStatus, Response};
 use crate::mirror::MirrorStatus;
+use crate::offsets_export::{ExportBegun, ExportPage};
 use crate::offsets_topic::ChangedOffsets;
 use crate::partitions::{ElectionRefusal, InSyncRefusal, OngoingReassignment, ReassignmentRefusal};
 use crate::recovery::{EpochOutcome, PartitionRecovery};
@@ -186,6 +188,34 @@ impl Reply for ResolutionsWithOwners {
 
     fn items(&self) -> Option<usize> {
         Some(self.resolutions.len())
+    }
+}
+
+impl Reply for ExportBegun {
+    fn into_response(self) -> Response {
+        Response::ExportBegun
+    }
+
+    fn from_response(response: Response) -> Result<Self, ControlError> {
+        match response {
+            // Below feature level 12 it is an empty page.
+            Response::ExportBegun | Response::OffsetPage(_) => Ok(ExportBegun),
+            other => Err(error_of::<Self>(other)),
+        }
+    }
+}
+
+impl Reply for ExportPage {
+    fn into_response(self) -> Response {
+        Response::ExportPage(self)
+    }
+
+    fn from_response(response: Response) -> Result<Self, ControlError> {
+        match response {
+            Response::ExportPage(page) => Ok(page),
+            Response::OffsetPage(old) => Ok(compat::export::upgrade_page(old)),
+            other => Err(error_of::<Self>(other)),
+        }
     }
 }
 

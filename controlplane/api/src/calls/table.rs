@@ -32,6 +32,7 @@ use crate::message::{
     NodeStatus, OffsetCommit, OffsetSelection, QuorumChange, QuorumStatus, Response,
 };
 use crate::mirror::{ImportedOffsets, MirrorChange, MirrorReport, MirrorStatus, NewMirroredTopic};
+use crate::offsets_export::{ExportBegun, ExportPage};
 use crate::offsets_topic::ChangedOffsets;
 use crate::partitions::{
     ElectionRefusal, InSyncChange, InSyncRefusal, OngoingReassignment, Reassignment,
@@ -195,8 +196,13 @@ calls! {
     25 FetchOffsets { group: String, which: OffsetSelection } -> Vec<CommittedOffset>, OFFSETS, Level::FIRST;
     /// Linearizable. Also lists the partitions that have offsets in an open transaction.
     179 FetchStableOffsets { group: String, which: OffsetSelection } -> StableOffsets, OFFSETS, Level::TRANSACTIONS;
-    /// Linearizable. One page of the offsets of all groups, for a snapshot in the object store.
+    /// Linearizable. One page of the offsets of all groups.
     58 ExportOffsets { after: Option<OffsetKey> } -> OffsetPage, OFFSETS, Level::TIERING;
+    /// Linearizable. The leader keeps its current state under this random token, until another
+    /// export begins.
+    130 BeginExport { token: u64 } -> ExportBegun, OFFSETS, Level::BACKUP;
+    /// Pages are numbered from 0, and an empty one follows the last.
+    131 ReadExport { token: u64, number: u32 } -> ExportPage, OFFSETS, Level::BACKUP;
     /// Linearizable. The groups that have changed since the call that returned this cursor. The leader remembers one cursor.
     59 ListChangedOffsets { cursor: Option<u64> } -> ChangedOffsets, OFFSETS, Level::SHARE_GROUPS;
     /// For the leader's lag metrics. It is not stored.

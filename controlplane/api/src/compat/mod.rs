@@ -3,5 +3,34 @@
 //! Only decoders, encoders and `apply` import this module. The old forms also arrive at level 12,
 //! from a command-line tool or from a broker whose metadata is behind, so a conversion loses nothing.
 
+pub(crate) mod export;
 pub(crate) mod failures;
 pub(crate) mod log_ends;
+
+use crate::message::{Request, Response};
+
+/// The request as which this one is sent below level 12, unless that is its own kind.
+pub(crate) fn downgrade_request(request: &Request) -> Option<Request> {
+    match request {
+        Request::BeginExport { token } => Some(export::begin_request(*token)),
+        Request::ReadExport { token, number } => Some(export::read_request(*token, *number)),
+        _ => None,
+    }
+}
+
+pub(crate) fn upgrade_request(request: Request) -> Request {
+    let upgraded = match &request {
+        Request::ExportOffsets { after: Some(key) } => export::upgrade_request(key),
+        _ => None,
+    };
+    upgraded.unwrap_or(request)
+}
+
+/// Other calls get the result too, so the reply type of the call converts it back.
+pub(crate) fn downgrade_response(response: &Response) -> Option<Response> {
+    match response {
+        Response::ExportBegun => Some(Response::OffsetPage(Default::default())),
+        Response::ExportPage(page) => Some(Response::OffsetPage(export::downgrade_page(page))),
+        _ => None,
+    }
+}

@@ -3,6 +3,7 @@
 //! The tests spell out the old bytes as tuples, which are archived as the old structs were. So they
 //! do not depend on the conversions that they check.
 
+pub(super) mod export;
 mod failures;
 mod log_ends;
 

@@ -10,8 +10,8 @@ use control_api::failures::FailureKind;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
+use control_api::offsets_export::ExportPage;
 use control_api::share::PartitionId;
-use control_api::tiering::OffsetPage;
 use futures::future::{Either, select};
 
 use super::cut::{self, Cut};
@@ -83,9 +83,9 @@ impl Round {
     }
 
     /// Adds what this page says about the open transactions of the samples.
-    pub(crate) fn note_decisions(&self, page: &OffsetPage, decisions: &mut Decisions) {
-        for entry in page.0.iter().flat_map(|(_, entries)| entries) {
-            decisions.note(&self.cut.samples, entry);
+    pub(crate) fn note_decisions(&self, page: &ExportPage, decisions: &mut Decisions) {
+        for decision in &page.decisions {
+            decisions.note(&self.cut.samples, *decision);
         }
     }
 }

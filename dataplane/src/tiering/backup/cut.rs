@@ -8,11 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use control_api::calls::MetadataIndex;
+use control_api::calls::{BeginExport, MetadataIndex};
 use control_api::clock::{ClockReading, SKEW_MS_MAX};
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
-use control_api::offsets_export::ExportStep;
 use control_api::share::PartitionId;
 use futures::future::{join, join_all};
 
@@ -113,9 +112,7 @@ pub(super) async fn take<I: Io>(
     };
     let sampling = async {
         ask_all(BackupRequest::Close { token, hold_ms }, deadline).await?;
-        let pinning = shard
-            .peers
-            .call_controller(ExportStep::Begin { token }.call());
+        let pinning = shard.peers.call_controller(BeginExport { token });
         let (pinned, index) = join(pinning, shard.peers.call_controller(MetadataIndex)).await;
         pinned?;
         let index = index?;

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use control_api::message::CommittedOffset;
-use control_api::offsets_export::ExtraEntry;
+use control_api::offsets_export::Decision;
 use control_api::share::PartitionId;
 use control_api::transactions::is_after;
 
@@ -21,20 +20,13 @@ struct Marker {
 }
 
 impl Decisions {
-    pub(super) fn note(
-        &mut self,
-        samples: &BTreeMap<PartitionId, Sample>,
-        entry: &CommittedOffset,
-    ) {
-        let Some(ExtraEntry::Decision {
+    pub(super) fn note(&mut self, samples: &BTreeMap<PartitionId, Sample>, decision: Decision) {
+        let Decision {
             partition,
             producer_id,
             number,
             is_commit,
-        }) = ExtraEntry::decode(entry)
-        else {
-            return;
-        };
+        } = decision;
         let mut open = samples.get(&partition).into_iter().flat_map(|it| &it.open);
         let open = open.find(|it| it.id == producer_id);
         if !open.is_some_and(|it| it.last_number.is_none_or(|last| is_after(number, last))) {
@@ -82,13 +74,13 @@ mod tests {
             let samples = [(partition, sample)].into();
             let mut decisions = Decisions::default();
             for number in [5, 4] {
-                let entry = ExtraEntry::Decision {
+                let decision = Decision {
                     partition,
                     producer_id: 7,
                     number,
                     is_commit: number == 5,
                 };
-                decisions.note(&samples, &entry.encode());
+                decisions.note(&samples, decision);
             }
             assert_eq!(Vec::from_iter(decisions.commits(partition)), expected);
         }

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use control_api::offsets_export::ExtraEntry;
 use control_api::share::PartitionId;
 use dataplane::broker::restore::Snapshot;
 
@@ -228,20 +227,25 @@ impl Restore {
 
     /// As they are stored, because a restore lowers those that lie beyond their logs.
     fn check_offsets(&self, work: &Work) {
-        for (group, entries) in self.snapshot.offsets.iter().flat_map(|it| &it.0) {
-            for entry in entries {
-                let (id, offset) = match ExtraEntry::decode(entry) {
-                    Some(ExtraEntry::ShareStart { partition, start }) => (partition, start),
-                    None if group == GROUP => ((entry.topic, entry.partition), entry.offset),
-                    // The other groups commit offsets that they have not read.
-                    _ => continue,
-                };
-                let place = self.logs.keys().find(|it| id_of(it) == id);
-                let is_judged = |it: &Place| group == GROUP || work.is_intact(it);
-                assert!(
-                    offset <= self.end(id) || !place.is_some_and(is_judged),
-                    "group {group} is at {offset}, beyond the restored log of {id:?}"
-                );
+        let check = |group: &str, id, offset: i64| {
+            let place = self.logs.keys().find(|it| id_of(it) == id);
+            let is_judged = |it: &Place| group == GROUP || work.is_intact(it);
+            assert!(
+                offset <= self.end(id) || !place.is_some_and(is_judged),
+                "group {group} is at {offset}, beyond the restored log of {id:?}"
+            );
+        };
+        for page in &self.snapshot.offsets {
+            // The other groups commit offsets that they have not read.
+            for (group, offsets) in page.offsets.0.iter().filter(|it| it.0 == GROUP) {
+                for it in offsets {
+                    check(group, (it.topic, it.partition), it.offset);
+                }
+            }
+            for (group, starts) in &page.share_starts {
+                for it in starts {
+                    check(group, it.partition, it.start);
+                }
             }
         }
     }

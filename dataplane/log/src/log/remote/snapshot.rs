@@ -15,8 +15,9 @@ use control_api::codec;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::Response;
+use control_api::offsets_export::ExportPage;
 use control_api::secret::Secret;
-use control_api::tiering::{ObjectId, OffsetPage, StoreClaim};
+use control_api::tiering::{ObjectId, StoreClaim};
 use process_support::parse;
 
 pub use crate::io::objects::OWNER;
@@ -211,17 +212,17 @@ impl StoredImage {
     }
 }
 
-pub fn encode_page(level: Level, page: OffsetPage) -> Vec<u8> {
+pub fn encode_page(level: Level, page: ExportPage) -> Vec<u8> {
     let mut out = Encoder::new(PAGE_MAGIC, VERSION, 0);
     out.bytes(&codec::encode_at(level, &page.into_response()));
     out.finish()
 }
 
-pub fn decode_page(bytes: &[u8]) -> anyhow::Result<OffsetPage> {
+pub fn decode_page(bytes: &[u8]) -> anyhow::Result<ExportPage> {
     let (mut input, _) = Decoder::new(bytes, PAGE_MAGIC, VERSION)?;
     let response: Response = codec::decode(input.bytes()?)?;
     input.end()?;
-    Ok(OffsetPage::from_response(response)?)
+    Ok(ExportPage::from_response(response)?)
 }
 
 #[cfg(test)]
@@ -231,6 +232,7 @@ mod tests {
     use control_api::ids::TopicId;
     use control_api::message::CommittedOffset;
     use control_api::security::scram::{ScramCredential, ScramMechanism};
+    use control_api::tiering::OffsetPage;
 
     const KEY: &[u8] = b"a key that must stay out of view";
 
@@ -318,7 +320,7 @@ mod tests {
             metadata: "note".to_owned(),
             timestamp_ms: 9,
         };
-        let page = OffsetPage(vec![("billing".to_owned(), vec![offset])]);
+        let page = ExportPage::from(OffsetPage(vec![("billing".to_owned(), vec![offset])]));
         let stored = golden("tiered-offsets.1", || {
             encode_page(Level::TIERING, page.clone())
         });
