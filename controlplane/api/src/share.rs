@@ -3,6 +3,7 @@
 //! ```text
 //! Claim   --> a token, and the stored state
 //! Write   --> replaces the state, if the token is still the newest
+//! Delta   --> the same, with only the ranges that differ from the previous write
 //! Check   --> whether the token is still the newest
 //! ```
 //! A later claim, a reset and a deletion all invalidate a token, so one leader at a time owns the state.
@@ -72,6 +73,14 @@ pub enum ShareAction {
     Check {
         token: u64,
     },
+    /// A write whose ranges replace only the stored ones that they overlap. It is fenced unless the
+    /// stored write has `base_sequence`. From feature level 11 on.
+    Delta {
+        token: u64,
+        sequence: u64,
+        base_sequence: u64,
+        state: DeliveryState,
+    },
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -135,7 +144,7 @@ impl ShareChange {
     /// An upper bound of its size in a request.
     pub fn bytes(&self) -> usize {
         let ranges = match &self.action {
-            ShareAction::Write { state, .. } => {
+            ShareAction::Write { state, .. } | ShareAction::Delta { state, .. } => {
                 size_of_val(&state.ranges[..]) + size_of_val(&state.log_epochs[..])
             }
             ShareAction::Claim { .. } | ShareAction::Check { .. } => 0,

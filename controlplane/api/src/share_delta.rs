@@ -1,12 +1,6 @@
 //! A write of a share partition that holds only the changed ranges. Needs feature level 11.
-//!
-//! `ShareAction` is released and cannot grow. So a delta is a `Write` whose first range is a marker
-//! with a negative first offset, and with the sequence number of the previous write as its end. The
-//! other ranges replace the stored ones that they overlap.
 
-use crate::share::{DeliveryState, RangeStatus, StoredRange};
-
-const MARKER_OFFSET: i64 = i64::MIN;
+use crate::share::{DeliveryState, ShareAction, StoredRange};
 
 /// A write that the controllers have stored.
 pub struct DeltaBase {
@@ -20,46 +14,42 @@ impl DeltaBase {
         DeltaBase { sequence, ranges }
     }
 
-    /// Turns the next state into a delta, if that is shorter and gives the same result.
-    pub fn shorten(&self, next: &mut DeliveryState) {
-        let marker = StoredRange {
-            first: MARKER_OFFSET,
-            end: self.sequence.cast_signed(),
-            status: RangeStatus::Available,
-            deliveries: 0,
-        };
+    /// The next write. It is a delta if that saves several ranges and gives the same result.
+    pub fn next_write(&self, token: u64, sequence: u64, mut state: DeliveryState) -> ShareAction {
         let mut stored = self.ranges.iter().peekable();
-        let mut delta = vec![marker];
-        for range in &next.ranges {
+        let mut changed = Vec::new();
+        for range in &state.ranges {
             while stored.next_if(|it| it.first < range.first).is_some() {}
             if stored.peek() != Some(&range) {
-                delta.push(*range);
+                changed.push(*range);
             }
         }
-        if delta.len() < next.ranges.len()
-            && merge(&self.ranges, &delta[1..], next.start) == next.ranges
+        if changed.len() + 1 < state.ranges.len()
+            && merge(&self.ranges, &changed, state.start) == state.ranges
         {
-            next.ranges = delta;
+            state.ranges = changed;
+            return ShareAction::Delta {
+                token,
+                sequence,
+                base_sequence: self.sequence,
+                state,
+            };
+        }
+        ShareAction::Write {
+            token,
+            sequence,
+            state,
         }
     }
 }
 
-/// The state after a write. `None` if that is a delta against another write than the stored one.
-pub fn apply(
-    stored: &DeliveryState,
-    sequence: u64,
-    write: &DeliveryState,
-) -> Option<DeliveryState> {
-    let mut next = write.clone();
-    if let [marker, changed @ ..] = &write.ranges[..]
-        && marker.first == MARKER_OFFSET
-    {
-        if marker.end.cast_unsigned() != sequence {
-            return None;
-        }
-        next.ranges = merge(&stored.ranges, changed, write.start);
+/// The state after a delta against `stored`.
+pub fn apply(stored: &DeliveryState, delta: &DeliveryState) -> DeliveryState {
+    DeliveryState {
+        start: delta.start,
+        log_epochs: delta.log_epochs.clone(),
+        ranges: merge(&stored.ranges, &delta.ranges, delta.start),
     }
-    Some(next)
 }
 
 fn merge(stored: &[StoredRange], changed: &[StoredRange], start: i64) -> Vec<StoredRange> {

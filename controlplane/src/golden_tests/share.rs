@@ -54,6 +54,12 @@ fn changes() -> Vec<ShareChange> {
             state: state(),
         },
         ShareAction::Check { token: 1 },
+        ShareAction::Delta {
+            token: 1,
+            sequence: 3,
+            base_sequence: 2,
+            state: state(),
+        },
     ];
     actions
         .map(|action| ShareChange {

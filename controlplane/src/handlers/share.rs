@@ -40,6 +40,6 @@ impl<B: Backend> Handler<DescribeShares> for Handlers<B> {
 fn checked_token(change: &ShareChange) -> Option<u64> {
     match change.action {
         ShareAction::Check { token } => Some(token),
-        ShareAction::Claim { .. } | ShareAction::Write { .. } => None,
+        ShareAction::Claim { .. } | ShareAction::Write { .. } | ShareAction::Delta { .. } => None,
     }
 }

@@ -45,6 +45,25 @@ struct Entry {
 }
 
 impl Entry {
+    /// `all_ranges` counts the ranges of all entries.
+    fn write(
+        &mut self,
+        sequence: u64,
+        state: DeliveryState,
+        all_ranges: &mut usize,
+    ) -> ShareOutcome {
+        let old = self.state.ranges.len();
+        let new = state.ranges.len();
+        let total = *all_ranges - old + new;
+        if total > RANGES_MAX && new > old.max(RANGES_GUARANTEED) {
+            return ShareOutcome::Full;
+        }
+        *all_ranges = total;
+        self.state = state;
+        self.sequence = sequence;
+        ShareOutcome::Done
+    }
+
     fn summary(&self, partition: PartitionId) -> ShareSummary {
         ShareSummary {
             partition,
@@ -96,27 +115,31 @@ impl ShareStore {
                 let (token, state) = (entry.token, entry.state.clone());
                 ShareOutcome::Claimed { token, state }
             }
-            ShareAction::Write { token, .. } | ShareAction::Check { token }
+            ShareAction::Write { token, .. }
+            | ShareAction::Delta { token, .. }
+            | ShareAction::Check { token }
                 if *token != entry.token =>
             {
                 ShareOutcome::Fenced
             }
-            ShareAction::Write {
-                sequence, state, ..
-            } if *sequence > entry.sequence => {
-                let Some(state) = share_delta::apply(&entry.state, entry.sequence, state) else {
-                    return ShareOutcome::Fenced;
-                };
-                let (old, new) = (entry.state.ranges.len(), state.ranges.len());
-                let total = self.ranges - old + new;
-                if total > RANGES_MAX && new > old.max(RANGES_GUARANTEED) {
-                    return ShareOutcome::Full;
-                }
-                self.ranges = total;
-                (entry.state, entry.sequence) = (state, *sequence);
+            ShareAction::Write { sequence, .. } | ShareAction::Delta { sequence, .. }
+                if *sequence <= entry.sequence =>
+            {
                 ShareOutcome::Done
             }
-            ShareAction::Write { .. } | ShareAction::Check { .. } => ShareOutcome::Done,
+            ShareAction::Write {
+                sequence, state, ..
+            } => entry.write(*sequence, state.clone(), &mut self.ranges),
+            ShareAction::Delta { base_sequence, .. } if *base_sequence != entry.sequence => {
+                ShareOutcome::Fenced
+            }
+            ShareAction::Delta {
+                sequence, state, ..
+            } => {
+                let state = share_delta::apply(&entry.state, state);
+                entry.write(*sequence, state, &mut self.ranges)
+            }
+            ShareAction::Check { .. } => ShareOutcome::Done,
         }
     }
 
@@ -407,6 +430,26 @@ mod tests {
             ShareOutcome::Fenced
         );
         assert_eq!(store.check("g", (TOPIC, 0), 1), ShareOutcome::Fenced);
+    }
+
+    #[test]
+    fn a_delta_applies_once_and_only_to_its_base() {
+        let delta = |base_sequence| ShareAction::Delta {
+            token: 1,
+            sequence: 3,
+            base_sequence,
+            state: DeliveryState::starting_at(21),
+        };
+        let mut store = store();
+        claim(&mut store, 3, 77);
+        assert_eq!(apply(&mut store, 0, write(1, 2, 20, 1)), ShareOutcome::Done);
+        assert_eq!(apply(&mut store, 0, delta(1)), ShareOutcome::Fenced);
+        assert_eq!(claim(&mut store, 3, 77), Some((1, 20)));
+        for _ in 0..2 {
+            assert_eq!(apply(&mut store, 0, delta(2)), ShareOutcome::Done);
+            assert_eq!(claim(&mut store, 3, 77), Some((1, 21)));
+            assert_eq!(store.ranges, 1);
+        }
     }
 
     #[test]

@@ -202,18 +202,19 @@ fn change_of<I: Io>(partition: &SharePartition<I>) -> ShareChange {
         (Some(token), None) => ShareAction::Check { token },
         (Some(token), Some(version)) => {
             let sequence = partition.first_sequence + version;
-            let mut state = window.to_stored(partition.log_epochs.borrow().clone());
+            let state = window.to_stored(partition.log_epochs.borrow().clone());
             if partition.shard.with_image(|image| image.feature_level) >= Level::SHARE_QUEUES
                 && let Some(base) = partition
                     .last_write
                     .replace(Some(DeltaBase::new(sequence, &state)))
             {
-                base.shorten(&mut state);
-            }
-            ShareAction::Write {
-                token,
-                sequence,
-                state,
+                base.next_write(token, sequence, state)
+            } else {
+                ShareAction::Write {
+                    token,
+                    sequence,
+                    state,
+                }
             }
         }
     };

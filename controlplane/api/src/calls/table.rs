@@ -19,6 +19,7 @@ use crate::balancing::{BalancerStatus, ShardReport};
 use crate::clock::{ClockBounds, ClockStatus};
 use crate::compat::failures::FailureV1;
 use crate::compat::log_ends::LogEndsV1;
+use crate::compat::share::ShareChangesV1;
 use crate::failures::FailureKind;
 use crate::frame::{META_GROUP as META, OFFSETS_GROUP as OFFSETS};
 use crate::groups::parts::{GroupPage, PageStart};
@@ -226,7 +227,8 @@ calls! {
     // Share groups.
 
     /// A call that has only checks is a linearizable read.
-    60 ChangeShares(changes: Vec<ShareChange>) -> Vec<ShareOutcome> [changes], OFFSETS, Level::SHARE_GROUPS;
+    60 ChangeShares(changes: Vec<ShareChange>) was [1 below 12: ShareChangesV1]
+        -> Vec<ShareOutcome> [changes], OFFSETS, Level::SHARE_GROUPS;
     /// Linearizable. One page of a group's partitions. The caller continues after the last one until a page is empty.
     61 DescribeShares { group: String, after: Option<PartitionId> } -> Vec<ShareSummary>, OFFSETS, Level::SHARE_GROUPS;
 

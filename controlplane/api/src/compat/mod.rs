@@ -6,6 +6,7 @@
 pub(crate) mod export;
 pub(crate) mod failures;
 pub(crate) mod log_ends;
+pub mod share;
 
 use crate::message::{Request, Response};
 

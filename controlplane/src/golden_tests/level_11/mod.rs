@@ -6,6 +6,7 @@
 pub(super) mod export;
 mod failures;
 mod log_ends;
+mod share;
 
 use super::golden;
 use control_api::codec::{self, Encode, Format, Tag};

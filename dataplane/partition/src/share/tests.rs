@@ -7,6 +7,7 @@ use crate::io::Instant;
 use crate::partition::placement::routes::ShardId;
 use crate::partition::reading::fetch::ReadLimit;
 use config_tables::share_config::ShareConfig;
+use control_api::share::ShareAction;
 use control_api::share_delta::{self, DeltaBase};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -229,14 +230,15 @@ fn an_acknowledgement_in_any_order_is_stored_as_one_range() {
         };
         queue.ack("a", &[(offset..offset + 1, kind)]).unwrap();
         let next = queue.window.to_stored(Vec::new());
-        let mut write = next.clone();
-        DeltaBase::new(9, &stored).shorten(&mut write);
-        assert!(write.ranges.len() <= 2, "a marker and a range: {write:?}");
-        assert_eq!(
-            share_delta::apply(&stored, 8, &write).is_some(),
-            write == next
-        );
-        stored = share_delta::apply(&stored, 9, &write).unwrap();
+        stored = match DeltaBase::new(9, &stored).next_write(1, 10, next.clone()) {
+            ShareAction::Delta {
+                base_sequence: 9,
+                state,
+                ..
+            } if state.ranges.len() <= 1 => share_delta::apply(&stored, &state),
+            ShareAction::Write { state, .. } if state.ranges.len() <= 2 => state,
+            other => panic!("more than the changed range is written: {other:?}"),
+        };
         assert_eq!(stored, next);
     }
 }
