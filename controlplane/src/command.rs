@@ -21,7 +21,7 @@ use control_api::message::{
     BrokerRegistration, ConfigChange, ConfigResource, ControlError, NewPartitions, NewTopic,
 };
 use control_api::mirror::{ImportedOffsets, MirrorChange, NewMirroredTopic};
-use control_api::owners::OwnerReport;
+use control_api::owners::Ownership;
 use control_api::partitions::{InSyncChange, Reassignment};
 use control_api::recovery::{NewEpoch, NewLogStart};
 use control_api::registration::RegistrationWithoutDisk;
@@ -302,6 +302,12 @@ pub enum OffsetsCommand {
     RaiseFeatureLevel(Level),
     ClaimCoordinators(Vec<CoordinatorClaim>),
     ChangeGroups(Vec<GroupChange>),
+    /// The owners are stored after the changes, which may create their subjects. The response has a
+    /// result for each change, and then for each owner.
+    ChangeGroupsAndOwners {
+        changes: Vec<GroupChange>,
+        owners: Vec<Ownership>,
+    },
     ExpireUnsubscribed(UnsubscribedOffsets),
     ChangeTransactions(Vec<TransactionChange>),
     ChangeShares(Vec<ShareChange>),
@@ -329,6 +335,19 @@ formats! {
         170 ChangeShares(Vec<ShareChange>) was [1 below 12: ShareChangesV1],
         171 ImportOffsets(Vec<ImportedOffsets>),
         172 PruneIds(IdPruning),
+        173 ChangeGroupsAndOwners { changes: Vec<GroupChange>, owners: Vec<Ownership> },
+    }
+    below 12 write crate::compat::downgrade_offsets_command;
+}
+
+impl OffsetsCommand {
+    /// Without owners it is a command that levels below [`Level::OWNERS`] have too.
+    pub fn change_groups(changes: Vec<GroupChange>, owners: Vec<Ownership>) -> OffsetsCommand {
+        if owners.is_empty() {
+            OffsetsCommand::ChangeGroups(changes)
+        } else {
+            OffsetsCommand::ChangeGroupsAndOwners { changes, owners }
+        }
     }
 }
 
@@ -343,11 +362,12 @@ impl Command for OffsetsCommand {
             | OffsetsCommand::RaiseFeatureLevel(_) => Level(1),
             OffsetsCommand::ClaimCoordinators(_) => Level::GROUPS,
             OffsetsCommand::ChangeGroups(changes) => {
-                let levels = changes.iter().map(|change| match OwnerReport::of(change) {
-                    Some(_) => Level::OWNERS,
-                    None => change.action.level(),
-                });
+                let levels = changes.iter().map(|change| change.action.level());
                 levels.fold(Level::GROUPS, Level::max)
+            }
+            OffsetsCommand::ChangeGroupsAndOwners { changes, .. } => {
+                let levels = changes.iter().map(|change| change.action.level());
+                levels.fold(Level::OWNERS, Level::max)
             }
             OffsetsCommand::ExpireUnsubscribed(_) => Level::SECTIONS,
             OffsetsCommand::ChangeShares(_) => Level::SHARE_GROUPS,
@@ -367,6 +387,7 @@ impl Command for OffsetsCommand {
         let is_batch = matches!(
             self,
             OffsetsCommand::ChangeGroups(_)
+                | OffsetsCommand::ChangeGroupsAndOwners { .. }
                 | OffsetsCommand::ChangeTransactions(_)
                 | OffsetsCommand::ChangeShares(_)
         );

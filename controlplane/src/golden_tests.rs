@@ -117,6 +117,7 @@ fn every_version_of_everything_is_still_read() {
             backup::requests(),
             level_11::export::requests(),
             share::requests(),
+            vec![level_11::owners::request()],
             mirror::requests(),
             safe_defaults::requests(),
         ]
@@ -186,6 +187,7 @@ fn every_version_of_everything_is_still_read() {
             mirror::offsets_command(),
         ],
         packed_ids::prunings(),
+        vec![level_11::owners::command()],
     ];
     check("offsets-command", commands.concat(), &mut known);
     check("inspection", packed_ids::inspections(), &mut known);
@@ -518,8 +520,8 @@ fn owners_are_still_read_and_need_their_level() {
     let group = state.groups_after(None).next().unwrap().name;
     let id = state.transactions().next().unwrap().id.clone();
     let subjects = [Subject::Group(&group), Subject::TransactionalId(&id)];
-    let reports = subjects.map(|subject| OwnerReport::new(subject, "User:alice").to_change());
-    let command = OffsetsCommand::ChangeGroups(reports.to_vec());
+    let reports = subjects.map(|subject| OwnerReport::new(subject, "User:alice").to_ownership());
+    let command = OffsetsCommand::change_groups(Vec::new(), reports.to_vec());
     let below = proposed(&command, Level::SHARE_GROUPS);
     assert_eq!(below, Err(ControlError::UnsupportedVersion));
     let bytes = codec::encode_at(Level::OWNERS, &command);

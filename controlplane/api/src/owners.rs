@@ -1,12 +1,6 @@
 //! Tells the controllers which principal uses a group or a transactional id. Needs level 11.
-//!
-//! The calls and commands are released and cannot grow. So a report is a [`GroupChange`] whose
-//! epoch no coordinator has, and whose only offset has the principal as its metadata.
 
-use crate::groups::{Authority, GroupAction, GroupChange, PartitionOffset};
-use crate::ids::TopicId;
-
-const REPORT_EPOCH: i32 = i32::MIN;
+use rkyv::{Archive, Deserialize, Serialize};
 
 const NAME_BYTES_MAX: usize = 256;
 
@@ -20,6 +14,20 @@ pub enum Subject<'a> {
 pub struct OwnerReport<'a> {
     pub subject: Subject<'a>,
     pub principal: &'a str,
+}
+
+/// An [`OwnerReport`] as it is sent and stored.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct Ownership {
+    pub kind: SubjectKind,
+    pub name: String,
+    pub principal: String,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SubjectKind {
+    Group,
+    TransactionalId,
 }
 
 impl<'a> Subject<'a> {
@@ -40,36 +48,26 @@ impl<'a> OwnerReport<'a> {
         OwnerReport { subject, principal }
     }
 
-    /// `None` for an ordinary change.
-    pub fn of(change: &'a GroupChange) -> Option<Self> {
-        let GroupAction::Commit(offsets) = &change.action else {
-            return None;
+    pub fn to_ownership(self) -> Ownership {
+        let kind = match self.subject {
+            Subject::Group(_) => SubjectKind::Group,
+            Subject::TransactionalId(_) => SubjectKind::TransactionalId,
         };
-        let subject = match (change.by.epoch, change.by.number) {
-            (REPORT_EPOCH, 0) => Subject::Group(&change.group),
-            (REPORT_EPOCH, 1) => Subject::TransactionalId(&change.group),
-            _ => return None,
-        };
-        Some(OwnerReport::new(subject, &offsets.first()?.metadata))
-    }
-
-    pub fn to_change(self) -> GroupChange {
-        GroupChange {
-            group: self.subject.name().to_owned(),
-            by: Authority {
-                epoch: REPORT_EPOCH,
-                number: u64::from(!self.subject.is_group()),
-            },
-            action: GroupAction::Commit(vec![PartitionOffset {
-                topic: TopicId([0; 16]),
-                partition: 0,
-                offset: 0,
-                leader_epoch: 0,
-                metadata: self.principal.to_owned(),
-                timestamp_ms: 0,
-                retention_ms: 0,
-            }]),
+        Ownership {
+            kind,
+            name: self.subject.name().to_owned(),
+            principal: self.principal.to_owned(),
         }
+    }
+}
+
+impl Ownership {
+    pub fn as_report(&self) -> OwnerReport<'_> {
+        let subject = match self.kind {
+            SubjectKind::Group => Subject::Group(&self.name),
+            SubjectKind::TransactionalId => Subject::TransactionalId(&self.name),
+        };
+        OwnerReport::new(subject, &self.principal)
     }
 }
 

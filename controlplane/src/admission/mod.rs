@@ -18,7 +18,7 @@ use crate::offsets::{OffsetsState, REFUSED_PARTITIONS};
 use control_api::groups::{GroupAction, GroupChange};
 use control_api::level::Level;
 use control_api::message::ControlError;
-use control_api::owners::{OwnerReport, Subject};
+use control_api::owners::{OwnerReport, Ownership, Subject};
 use control_api::transactions::record::{TransactionAction, TransactionChange};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub(crate) struct Admission<'a> {
     growth: GrowthGuard,
     /// The same by the kind and name of each owner that had to be measured.
     owned: HashMap<(&'static str, String), Usage>,
-    owner_changes: Vec<GroupChange>,
+    owner_changes: Vec<Ownership>,
 }
 
 /// One of the owners that take the largest part of a limit.
@@ -132,8 +132,8 @@ impl<'a> Admission<'a> {
         }
     }
 
-    /// The changes that store owners. They must follow those that create the subjects.
-    pub(crate) fn take_owner_changes(&mut self) -> Vec<GroupChange> {
+    /// The owners to store. They must follow the changes that create the subjects.
+    pub(crate) fn take_owner_changes(&mut self) -> Vec<Ownership> {
         std::mem::take(&mut self.owner_changes)
     }
 
@@ -144,7 +144,7 @@ impl<'a> Admission<'a> {
 
     fn store(&mut self, report: OwnerReport<'_>) {
         if self.state.feature_level() >= Level::OWNERS {
-            self.owner_changes.push(report.to_change());
+            self.owner_changes.push(report.to_ownership());
         }
     }
 }

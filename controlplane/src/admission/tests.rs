@@ -54,7 +54,7 @@ impl Leader {
             self.memory_bytes,
         );
         admission.note(OwnerReport::new(subject, principal));
-        let owners = OffsetsCommand::ChangeGroups(admission.take_owner_changes());
+        let owners = OffsetsCommand::change_groups(Vec::new(), admission.take_owner_changes());
         drop(admission);
         self.state.apply(&owners);
     }
@@ -75,7 +75,7 @@ impl Leader {
         if admission.admit_group_change(&change).is_err() {
             return false;
         }
-        let owners = OffsetsCommand::ChangeGroups(admission.take_owner_changes());
+        let owners = OffsetsCommand::change_groups(Vec::new(), admission.take_owner_changes());
         drop(admission);
         let response = self
             .state
@@ -102,7 +102,7 @@ impl Leader {
             self.memory_bytes,
         );
         admission.limit_transaction(&mut change, growth);
-        let owners = OffsetsCommand::ChangeGroups(admission.take_owner_changes());
+        let owners = OffsetsCommand::change_groups(Vec::new(), admission.take_owner_changes());
         drop(admission);
         let done = Response::Done(vec![Ok(())]);
         let is_done = self
@@ -350,8 +350,8 @@ fn accounts_follow_every_change_and_end_with_their_state() {
             partitions: vec![(TOPIC, 0)],
         }],
     };
-    let transfer = OwnerReport::new(Subject::Group("billing"), "User:other").to_change();
-    let transfer = OffsetsCommand::ChangeGroups(vec![transfer]);
+    let transfer = OwnerReport::new(Subject::Group("billing"), "User:other").to_ownership();
+    let transfer = OffsetsCommand::change_groups(Vec::new(), vec![transfer]);
     let steps: [&dyn Fn(&mut Leader); 11] = [
         &|it| assert!(it.group("queue", shares(3))),
         &|it| drop(it.state.apply(&expiry)),

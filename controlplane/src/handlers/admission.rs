@@ -4,8 +4,8 @@ use super::{Backend, Handlers, RaftGroup};
 use crate::admission::{self, Admission, Budget, GrowthGuard};
 use crate::offsets::OffsetsState;
 use control_api::calls::Results;
-use control_api::groups::GroupChange;
 use control_api::message::ControlError;
+use control_api::owners::Ownership;
 use std::collections::BTreeMap;
 use std::sync::PoisonError;
 
@@ -20,7 +20,7 @@ pub(super) enum Verdict {
 
 pub(super) struct Admitted<T> {
     pub(super) changes: Vec<T>,
-    pub(super) owner_changes: Vec<GroupChange>,
+    pub(super) owner_changes: Vec<Ownership>,
     pub(super) answers: Answers,
 }
 

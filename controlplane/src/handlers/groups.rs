@@ -5,7 +5,7 @@ use super::{Backend, Handlers};
 use crate::command::{OffsetsCommand, PLAIN_COMMAND_BYTES_MAX};
 use control_api::calls::{
     ChangeGroups, ClaimCoordinators, FindGroups, Handler, ListGroups, LoadGroupPage, LoadGroups,
-    Outcome, SummarizeGroups,
+    Outcome, ReportOwners, Results, SummarizeGroups,
 };
 use control_api::frame::FRAME_BYTES_MAX;
 use control_api::groups::roster::RosterMember;
@@ -14,7 +14,7 @@ use control_api::groups::{
 };
 use control_api::level::Level;
 use control_api::message::ControlError;
-use control_api::owners::OwnerReport;
+use control_api::owners::Ownership;
 
 impl<B: Backend> Handler<ClaimCoordinators> for Handlers<B> {
     async fn handle(&self, call: ClaimCoordinators) -> Outcome<ClaimCoordinators> {
@@ -25,32 +25,47 @@ impl<B: Backend> Handler<ClaimCoordinators> for Handlers<B> {
 
 impl<B: Backend> Handler<ChangeGroups> for Handlers<B> {
     async fn handle(&self, ChangeGroups(changes): ChangeGroups) -> Outcome<ChangeGroups> {
-        let is_report = changes.iter().all(|it| OwnerReport::of(it).is_some());
-        let admitted = self.admit(changes, |state, admission, change| {
-            if let Some(report) = OwnerReport::of(change) {
-                admission.note(report);
-                // The broker repeats its report until the subject exists.
-                let exists = state.has(report.subject);
-                return Verdict::Answer(exists.then_some(()).ok_or(ControlError::UnknownGroup));
-            }
+        let admitted = self.admit(changes, |_, admission, change| {
             admission.admit_group_change(change).into()
         })?;
-        let mut changes = admitted.changes;
-        let offsets: usize = changes.iter().map(offset_count).sum();
-        changes.extend(admitted.owner_changes);
-        let applied = match changes.is_empty() {
-            true => Vec::new(),
-            false => {
-                self.change_offsets_at_level(OffsetsCommand::ChangeGroups(changes))
-                    .await?
-            }
-        };
+        let offsets: usize = admitted.changes.iter().map(offset_count).sum();
+        let applied = self
+            .change_groups(admitted.changes, admitted.owner_changes)
+            .await?;
         let results = admitted.answers.complete(applied);
-        if !is_report {
-            self.metrics().count_refused_commits(&results);
-        }
+        self.metrics().count_refused_commits(&results);
         self.metrics().offset_commits.inc_by(offsets as u64);
         Ok(results)
+    }
+}
+
+impl<B: Backend> Handler<ReportOwners> for Handlers<B> {
+    async fn handle(&self, ReportOwners(reports): ReportOwners) -> Outcome<ReportOwners> {
+        let admitted = self.admit(reports, |state, admission, owner| {
+            let report = owner.as_report();
+            admission.note(report);
+            // The broker repeats its report until the subject exists.
+            let exists = state.has(report.subject);
+            Verdict::Answer(exists.then_some(()).ok_or(ControlError::UnknownGroup))
+        })?;
+        let applied = self
+            .change_groups(Vec::new(), admitted.owner_changes)
+            .await?;
+        Ok(admitted.answers.complete(applied))
+    }
+}
+
+impl<B: Backend> Handlers<B> {
+    async fn change_groups(
+        &self,
+        changes: Vec<GroupChange>,
+        owners: Vec<Ownership>,
+    ) -> Result<Results, ControlError> {
+        if changes.is_empty() && owners.is_empty() {
+            return Ok(Vec::new());
+        }
+        let command = OffsetsCommand::change_groups(changes, owners);
+        self.change_offsets_at_level(command).await
     }
 }
 

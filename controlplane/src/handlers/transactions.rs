@@ -23,7 +23,7 @@ impl<B: Backend> Handler<ChangeTransactions> for Handlers<B> {
         // Proposed together, the two commands share a flush. An id whose owner is lost owns itself.
         let owning = async {
             if !admitted.owner_changes.is_empty() {
-                let command = OffsetsCommand::ChangeGroups(admitted.owner_changes);
+                let command = OffsetsCommand::change_groups(Vec::new(), admitted.owner_changes);
                 let _: Result<Results, _> = self.change_offsets(command).await;
             }
         };

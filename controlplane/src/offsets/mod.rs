@@ -40,6 +40,7 @@ use self::staged_index::Staged;
 use crate::command::{Commit, GroupClaim, GroupDeletion, OffsetsCommand};
 use crate::rules::Rules;
 use control_api::calls::Reply;
+use control_api::compat;
 use control_api::groups::roster::RosterKind;
 use control_api::groups::{Authority, GroupSummary, PartitionOffset, StoredMembers};
 use control_api::ids::TopicId;
@@ -47,7 +48,6 @@ use control_api::image::coordinator_shard;
 use control_api::level::Level;
 use control_api::map::Map;
 use control_api::message::{CommittedOffset, ControlError, OffsetSelection, Response};
-use control_api::owners::OwnerReport;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -186,14 +186,29 @@ impl OffsetsState {
                     .map(|it| self.change_charged(&it.group, |state| state.import_offsets(it)));
                 Response::Done(results.collect())
             }
+            OffsetsCommand::ChangeGroupsAndOwners { changes, owners } => {
+                let mut results = Vec::with_capacity(changes.len() + owners.len());
+                for change in changes {
+                    results.push(self.change_charged(&change.group, |it| it.change_group(change)));
+                }
+                for owner in owners {
+                    self.set_owner(owner.as_report());
+                    results.push(Ok(()));
+                }
+                Response::Done(results)
+            }
             OffsetsCommand::ChangeGroups(changes) => {
-                let results = changes.iter().map(|change| match OwnerReport::of(change) {
-                    Some(report) if self.feature_level >= Level::OWNERS => {
-                        self.set_owner(report);
-                        Ok(())
-                    }
-                    _ => self.change_charged(&change.group, |state| state.change_group(change)),
-                });
+                let results =
+                    changes
+                        .iter()
+                        .map(|change| match compat::owners::report_in(change) {
+                            Some(report) if self.feature_level >= Level::OWNERS => {
+                                self.set_owner(report);
+                                Ok(())
+                            }
+                            _ => self
+                                .change_charged(&change.group, |state| state.change_group(change)),
+                        });
                 Response::Done(results.collect())
             }
         }

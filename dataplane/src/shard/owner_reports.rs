@@ -10,10 +10,9 @@ use crate::shard::peers::Peers;
 use crate::shard::services::Services;
 use crate::task::event::Event;
 use crate::task::select;
-use control_api::calls::ChangeGroups;
-use control_api::groups::GroupChange;
+use control_api::calls::ReportOwners;
 use control_api::level::Level;
-use control_api::owners::{OwnerReport, Subject};
+use control_api::owners::{OwnerReport, Ownership, Subject};
 use foldhash::fast::RandomState;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -47,7 +46,7 @@ pub(crate) struct OwnerReports {
 }
 
 struct Report {
-    change: GroupChange,
+    owner: Ownership,
     /// `None` until the controllers have responded.
     is_stored: Cell<Option<bool>>,
     ended: Event,
@@ -82,7 +81,7 @@ pub(crate) async fn report<I: Io>(
         return;
     }
     let report = Rc::new(Report {
-        change: OwnerReport::new(subject, principal.as_str()).to_change(),
+        owner: OwnerReport::new(subject, principal.as_str()).to_ownership(),
         is_stored: Cell::new(None),
         ended: Event::default(),
     });
@@ -106,15 +105,15 @@ pub(crate) async fn report<I: Io>(
 async fn send<I: Io>(reports: Rc<OwnerReports>, peers: Rc<Peers<I>>) {
     let bytes = |it: &Weak<Report>| {
         it.upgrade()
-            .map_or(0, |it| REPORT_BYTES + it.change.group.len())
+            .map_or(0, |it| REPORT_BYTES + it.owner.name.len())
     };
     while let Some(batch) = reports.waiting.take(CALL_BYTES_MAX, bytes) {
         let batch = Vec::from_iter(batch.iter().filter_map(Weak::upgrade));
         if batch.is_empty() {
             continue;
         }
-        let changes = batch.iter().map(|it| it.change.clone()).collect();
-        let results = peers.call_controller(ChangeGroups(changes)).await;
+        let owners = batch.iter().map(|it| it.owner.clone()).collect();
+        let results = peers.call_controller(ReportOwners(owners)).await;
         let mut results = results.into_iter().flatten();
         for report in batch {
             report.is_stored.set(results.next().map(|it| it.is_ok()));

@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use control_api::calls::{ChangeGroups, ImportOffsets};
+use control_api::calls::{ImportOffsets, ReportOwners};
 use control_api::groups::PartitionOffset;
 use control_api::ids::TopicId;
 use control_api::message::{ControlError, Request, Response};
@@ -43,8 +43,8 @@ async fn flood(work: Rc<Work>, mut customer: Customer) {
         let group = format!("hog-{number}");
         let id = format!("{number:x}-").repeat(ID_BYTES)[..ID_BYTES].to_owned();
         let reports = [Subject::Group(&group), Subject::TransactionalId(&id)];
-        let reports = reports.map(|it| OwnerReport::new(it, HOG).to_change());
-        ask(&customer, ChangeGroups(reports.to_vec()).into()).unwrap();
+        let reports = reports.map(|it| OwnerReport::new(it, HOG).to_ownership());
+        ask(&customer, ReportOwners(reports.to_vec()).into()).unwrap();
         let imported = ask(&customer, ImportOffsets(vec![large_offsets(group)]).into());
         if let Ok(Response::Done(results)) = imported
             && let [Err(ControlError::LimitReached(_))] = results[..]
@@ -52,7 +52,7 @@ async fn flood(work: Rc<Work>, mut customer: Customer) {
             work.records.coverage.count(Effect::LargestOwnerRefused);
         }
         // An import stores no owner.
-        ask(&customer, ChangeGroups(reports.to_vec()).into()).unwrap();
+        ask(&customer, ReportOwners(reports.to_vec()).into()).unwrap();
         let init = Call {
             id: id.into(),
             protocol: Protocol::V2,

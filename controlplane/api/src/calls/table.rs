@@ -35,6 +35,7 @@ use crate::message::{
 use crate::mirror::{ImportedOffsets, MirrorChange, MirrorReport, MirrorStatus, NewMirroredTopic};
 use crate::offsets_export::{ExportBegun, ExportPage};
 use crate::offsets_topic::ChangedOffsets;
+use crate::owners::Ownership;
 use crate::partitions::{
     ElectionRefusal, InSyncChange, InSyncRefusal, OngoingReassignment, Reassignment,
     ReassignmentRefusal,
@@ -213,6 +214,8 @@ calls! {
 
     42 ClaimCoordinators(claims: Vec<CoordinatorClaim>) -> Results [claims], OFFSETS, Level::GROUPS;
     44 ChangeGroups(changes: Vec<GroupChange>) -> Results [changes], OFFSETS, Level::GROUPS;
+    /// The first owner of a subject stays. A subject that does not exist yet gets `UnknownGroup`.
+    132 ReportOwners(reports: Vec<Ownership>) -> Results [reports], OFFSETS, Level::OWNERS;
     /// Linearizable. One page of groups in name order. The caller continues after the last name until a page is empty.
     31 ListGroups { after: Option<String> } -> GroupSummaries, OFFSETS, Level::FIRST;
     /// Linearizable. Whether each group exists.

@@ -6,6 +6,7 @@
 pub(crate) mod export;
 pub(crate) mod failures;
 pub(crate) mod log_ends;
+pub mod owners;
 pub mod share;
 
 use crate::message::{Request, Response};
@@ -15,6 +16,7 @@ pub(crate) fn downgrade_request(request: &Request) -> Option<Request> {
     match request {
         Request::BeginExport { token } => Some(export::begin_request(*token)),
         Request::ReadExport { token, number } => Some(export::read_request(*token, *number)),
+        Request::ReportOwners(reports) => Some(owners::downgrade_request(reports)),
         _ => None,
     }
 }
@@ -22,6 +24,7 @@ pub(crate) fn downgrade_request(request: &Request) -> Option<Request> {
 pub(crate) fn upgrade_request(request: Request) -> Request {
     let upgraded = match &request {
         Request::ExportOffsets { after: Some(key) } => export::upgrade_request(key),
+        Request::ChangeGroups(changes) => owners::upgrade_request(changes),
         _ => None,
     };
     upgraded.unwrap_or(request)

@@ -1,0 +1,17 @@
+//! The forms in which feature levels up to 11 store today's commands. They never change.
+//!
+//! Only encoders and `apply` import this module. What an old form means depends on the level at
+//! which it is applied, so `apply` converts it back, and not the decoder.
+
+use crate::command::OffsetsCommand;
+use control_api::compat::owners;
+
+/// The command as which this one is stored below level 12, unless that is its own kind.
+pub(crate) fn downgrade_offsets_command(command: &OffsetsCommand) -> Option<OffsetsCommand> {
+    let OffsetsCommand::ChangeGroupsAndOwners { changes, owners } = command else {
+        return None;
+    };
+    let owners = owners.iter().map(owners::to_change);
+    let changes = changes.iter().cloned().chain(owners);
+    Some(OffsetsCommand::ChangeGroups(changes.collect()))
+}
