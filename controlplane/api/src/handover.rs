@@ -6,8 +6,7 @@
 use crate::ids::{LeaderEpoch, TopicId};
 use crate::message::NewTopic;
 use crate::mirror::{
-    LastEpoch, MirrorChange, MirrorDefinition, MirroredTopic, NewMirroredTopic, Progress,
-    StopReason,
+    LastEpoch, MirrorChange, MirrorDefinition, MirroredTopic, NewMirroredTopic, StopReason,
 };
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,8 +18,6 @@ pub const CONFIG_KEY: &str = "mirror.handover";
 /// topic into that state.
 pub const PROMOTED: &str = "promoted";
 pub const ROLLED_BACK: &str = "rolled-back";
-/// A line of a report's `waiting` list that starts with this blocks nothing.
-pub const NOTE_PREFIX: &str = "note: ";
 /// The sequence number of an import that also removes offsets that were committed locally.
 pub const CLEARING_SEQUENCE: u64 = u64::MAX;
 /// The leader epoch of an imported offset that is a share group's start offset.
@@ -31,8 +28,6 @@ const PROMOTION: u32 = 1 << 30;
 const CUT: u32 = 1 << 29;
 /// The rate in a creation that replaces the definition of an existing mirror.
 const ALTERATION_RATE: u64 = u64::MAX;
-const LAG_SECONDS: TopicId = TopicId([0xff; 16]);
-const LAG_BYTES: TopicId = TopicId([0xfe; 16]);
 
 /// Where a reversed partition's own records end, and the copy of the other cluster's begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,26 +171,6 @@ impl MirrorChange {
             } => Some(definition),
             _ => None,
         }
-    }
-}
-
-impl Progress {
-    /// An upper bound of the age of the oldest record that is not copied.
-    pub fn lag_seconds(&self) -> Option<u64> {
-        self.lags
-            .iter()
-            .find(|it| it.0 == LAG_SECONDS)
-            .map(|it| it.1)
-    }
-
-    /// An estimate from the sizes of the source's logs.
-    pub fn lag_bytes(&self) -> Option<u64> {
-        self.lags.iter().find(|it| it.0 == LAG_BYTES).map(|it| it.1)
-    }
-
-    pub fn add_totals(&mut self, seconds: u64, bytes: Option<u64>) {
-        self.lags.push((LAG_SECONDS, seconds));
-        self.lags.extend(bytes.map(|it| (LAG_BYTES, it)));
     }
 }
 

@@ -10,6 +10,7 @@ use crate::balancing::BalancerStatus;
 pub use crate::calls::Request;
 use crate::clock::{ClockBounds, ClockStatus};
 use crate::codec::{self, CodecError, Format, Kind, Tag};
+use crate::compat::mirror_report::MirrorsV1;
 use crate::frame::{META_GROUP, OFFSETS_GROUP};
 use crate::groups::parts::GroupPage;
 use crate::groups::{GroupSummaries, GroupsWithoutMembers, StoredGroup};
@@ -202,7 +203,7 @@ crate::formats! {
         179 SharesChanged(Vec<ShareOutcome>),
         180 Shares(Vec<ShareSummary>),
         181 ChangedOffsets(ChangedOffsets),
-        182 Mirrors(Vec<MirrorStatus>),
+        182 Mirrors(Vec<MirrorStatus>) was [1 below 12: MirrorsV1],
     }
     below 12 write crate::compat::downgrade_response;
 }

@@ -305,6 +305,8 @@ pub struct MirrorReport {
     pub problems: Vec<String>,
     /// What the promotions wait for.
     pub waiting: Vec<String>,
+    /// What the operator should know, although it blocks nothing.
+    pub notes: Vec<String>,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
@@ -313,6 +315,10 @@ pub struct Progress {
     pub lags: Vec<(TopicId, u64)>,
     /// `None` unless the lag is falling.
     pub seconds_left: Option<u64>,
+    /// An upper bound of the age of the oldest record that is not copied.
+    pub lag_seconds: Option<u64>,
+    /// An estimate from the sizes of the source's logs.
+    pub lag_bytes: Option<u64>,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]

@@ -92,14 +92,17 @@ fn new_topics() -> Vec<NewMirroredTopic> {
     }]
 }
 
-fn report() -> MirrorReport {
+pub(super) fn report() -> MirrorReport {
     MirrorReport {
         progress: Some(Progress {
             lags: vec![(TOPIC, 40)],
             seconds_left: Some(3),
+            lag_seconds: Some(12),
+            lag_bytes: Some(4_096),
         }),
         problems: vec!["denied".to_owned()],
         waiting: vec!["members".to_owned()],
+        notes: vec!["quotas".to_owned()],
     }
 }
 

@@ -7,7 +7,6 @@ use super::waiting::{ASK_TIME_MAX, LOOK_PAUSE, metadata};
 use anyhow::{Context, Result, bail, ensure};
 use control_api::calls::{AddMirroredTopics, ChangeMirror, DescribeMirrors, ImportOffsets};
 use control_api::client::{ClientError, ControlClient};
-use control_api::handover::NOTE_PREFIX;
 use control_api::ids::TopicId;
 use control_api::level::Level;
 use control_api::message::ControlError;
@@ -244,10 +243,8 @@ impl<'a> Mirrors<'a> {
         let mut status = self.wait_for_cuts(name, &ids).await?;
         // The notes about these topics end with their promotion.
         if let Some(report) = &mut status.report {
-            report.waiting = notes(&last)
-                .iter()
-                .map(|it| format!("{NOTE_PREFIX}{it}"))
-                .collect();
+            report.waiting.clear();
+            report.notes = notes(&last);
         }
         let note = "the promoted topics are writable now\n".to_owned();
         Ok(Answer {

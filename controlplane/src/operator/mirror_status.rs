@@ -5,7 +5,7 @@ use super::health::some;
 use super::table::Table;
 use control_api::calls::DescribeMirrors;
 use control_api::client::ControlClient;
-use control_api::handover::{Handover, NOTE_PREFIX};
+use control_api::handover::Handover;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
@@ -54,19 +54,14 @@ pub(super) fn problems(status: &MirrorStatus) -> Vec<String> {
 }
 
 /// What the operator should know, although it blocks nothing.
-pub(super) fn notes(status: &MirrorStatus) -> Vec<&str> {
-    let lines = status.report.iter().flat_map(|it| &it.waiting);
-    lines
-        .filter_map(|it| it.strip_prefix(NOTE_PREFIX))
-        .collect()
+pub(super) fn notes(status: &MirrorStatus) -> Vec<String> {
+    let lines = status.report.iter().flat_map(|it| &it.notes);
+    lines.cloned().collect()
 }
 
 pub(super) fn waiting(status: &MirrorStatus) -> Vec<String> {
     let lines = status.report.iter().flat_map(|it| &it.waiting);
-    lines
-        .filter(|it| !it.starts_with(NOTE_PREFIX))
-        .cloned()
-        .collect()
+    lines.cloned().collect()
 }
 
 fn stopped(status: &MirrorStatus, is_shown: fn(StopReason) -> bool) -> Vec<String> {
@@ -171,9 +166,9 @@ pub(super) fn describe(status: &MirrorStatus) -> (String, Value) {
         .map(|it| lags.get(&it.id))
         .try_fold(0_u64, |sum, lag| Some(sum.saturating_add(*lag?)));
     let lag = lag.filter(|_| report.progress.is_some());
-    let lag_seconds = report.progress.as_ref().and_then(|it| it.lag_seconds());
+    let lag_seconds = report.progress.as_ref().and_then(|it| it.lag_seconds);
     let lag_seconds = lag_seconds.map(|it| it.saturating_add(status.progress_age_ms / 1000));
-    let lag_bytes = report.progress.as_ref().and_then(|it| it.lag_bytes());
+    let lag_bytes = report.progress.as_ref().and_then(|it| it.lag_bytes);
     let seconds_left = report.progress.and_then(|it| it.seconds_left);
     let is_draining = topics
         .iter()
@@ -209,7 +204,7 @@ pub(super) fn describe(status: &MirrorStatus) -> (String, Value) {
         text.extend(lag_bytes.map(|bytes| format!(" and about {bytes} bytes")));
     }
     text.push_str(&format!("\n\n{}", table.text()));
-    let notes = Vec::from_iter(notes(status).into_iter().map(str::to_owned));
+    let notes = notes(status);
     for (label, lines) in [
         ("problem", &problems),
         ("waiting", &waiting),

@@ -19,6 +19,7 @@ use crate::balancing::{BalancerStatus, ShardReport};
 use crate::clock::{ClockBounds, ClockStatus};
 use crate::compat::failures::FailureV1;
 use crate::compat::log_ends::LogEndsV1;
+use crate::compat::mirror_report::NamedReportV1;
 use crate::compat::share::ShareChangesV1;
 use crate::failures::FailureKind;
 use crate::frame::{META_GROUP as META, OFFSETS_GROUP as OFFSETS};
@@ -171,7 +172,8 @@ calls! {
     62 ChangeMirror { name: String, change: MirrorChange } -> (), META, Level::MIRRORS;
     63 AddMirroredTopics { name: String, topics: Vec<NewMirroredTopic> } -> Results [topics], META, Level::MIRRORS;
     /// It is not stored.
-    64 ReportMirror { name: String, report: MirrorReport } -> (), META, Level::MIRRORS;
+    64 ReportMirror { name: String, report: MirrorReport } was [1 below 12: NamedReportV1]
+        -> (), META, Level::MIRRORS;
     /// Linearizable.
     65 DescribeMirrors -> Vec<MirrorStatus>, META, Level::MIRRORS;
     /// A group that is in use here gets `FencedCommit`, and keeps what it has committed.

@@ -6,6 +6,7 @@
 pub(crate) mod export;
 pub(crate) mod failures;
 pub(crate) mod log_ends;
+pub(crate) mod mirror_report;
 pub mod owners;
 pub mod share;
 

@@ -26,7 +26,6 @@ use crate::io::{Instant, Io};
 use crate::shard::internal_client;
 use anyhow::{Context, Result};
 use control_api::calls::ReportMirror;
-use control_api::handover::NOTE_PREFIX;
 use control_api::mirror::{MirrorChange, MirrorReport, MirrorState, StopReason};
 use kafka_client::Client;
 use prometheus::IntGauge;
@@ -218,7 +217,8 @@ impl<I: Io> Coordinator<I> {
             .lag_meter
             .bytes(&mut client, &metadata, &round, io.now())
             .await;
-        progress.add_totals(self.lag_meter.seconds(io.wall_clock_ms()), self.lag_bytes);
+        progress.lag_seconds = Some(self.lag_meter.seconds(io.wall_clock_ms()));
+        progress.lag_bytes = self.lag_bytes;
         report.progress = Some(progress);
         self.lag.set(round.lag(false));
         self.late_offsets.set(round.lag(true));
@@ -326,12 +326,7 @@ impl<I: Io> Coordinator<I> {
         }
         shorten(&mut report.problems);
         shorten(&mut report.waiting);
-        report.waiting.extend(
-            self.settings
-                .notes
-                .iter()
-                .map(|it| format!("{NOTE_PREFIX}{it}")),
-        );
+        report.notes.clone_from(&self.settings.notes);
         for problem in report
             .problems
             .iter()

@@ -58,6 +58,7 @@ impl Tracker {
                 .filter_map(|it| Some((it.id, it.lag()?)))
                 .collect(),
             seconds_left: self.seconds_left(source.shard.io.now(), round.lag(false)),
+            ..Progress::default()
         }
     }
 
