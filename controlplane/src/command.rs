@@ -210,6 +210,7 @@ formats! {
         174 FenceBrokers(Vec<RegisteredBroker>),
         175 AvoidBrokers(AvoidedBrokers),
     }
+    below 12 write crate::compat::downgrade_meta_command;
 }
 
 impl Command for MetaCommand {

@@ -228,6 +228,7 @@ fn every_version_of_everything_is_still_read() {
         .map(str::to_owned),
     );
     known.insert(replica_health::DISK_FULL.to_owned());
+    known.insert(level_11::alteration::COMMAND.to_owned());
     known.extend([GROUP_PARTS, SECURITY_SECTIONS, STAGE, TRANSACTION_SECTIONS].map(str::to_owned));
     known.extend([OWNER_REPORTS, OWNER_SECTIONS].map(str::to_owned));
     known.extend([packed_ids::PACKING, packed_ids::STATE].map(str::to_owned));

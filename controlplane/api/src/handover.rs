@@ -5,9 +5,7 @@
 
 use crate::ids::{LeaderEpoch, TopicId};
 use crate::message::NewTopic;
-use crate::mirror::{
-    LastEpoch, MirrorChange, MirrorDefinition, MirroredTopic, NewMirroredTopic, StopReason,
-};
+use crate::mirror::{LastEpoch, MirroredTopic, NewMirroredTopic, StopReason};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
@@ -26,8 +24,6 @@ pub const SHARE_START_EPOCH: i32 = -2;
 const REWIND: u32 = 1 << 31;
 const PROMOTION: u32 = 1 << 30;
 const CUT: u32 = 1 << 29;
-/// The rate in a creation that replaces the definition of an existing mirror.
-const ALTERATION_RATE: u64 = u64::MAX;
 
 /// Where a reversed partition's own records end, and the copy of the other cluster's begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -149,28 +145,6 @@ impl Reversal {
             true => Reversal::Freeze,
             false => Reversal::Rewind(points),
         })
-    }
-}
-
-impl MirrorChange {
-    /// Replaces the definition of an existing mirror.
-    pub fn alter(definition: MirrorDefinition) -> MirrorChange {
-        MirrorChange::Create {
-            definition,
-            bytes_per_second: ALTERATION_RATE,
-            skips_expired: false,
-        }
-    }
-
-    pub fn alteration(&self) -> Option<&MirrorDefinition> {
-        match self {
-            MirrorChange::Create {
-                definition,
-                bytes_per_second: ALTERATION_RATE,
-                ..
-            } => Some(definition),
-            _ => None,
-        }
     }
 }
 

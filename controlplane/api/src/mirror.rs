@@ -266,6 +266,8 @@ pub enum MirrorChange {
         topic: TopicId,
         is_rolled_back: bool,
     },
+    /// Replaces the definition of an existing mirror. From feature level 11 on.
+    Alter(MirrorDefinition),
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]

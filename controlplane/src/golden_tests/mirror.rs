@@ -26,7 +26,7 @@ fn name() -> String {
     "kafka".to_owned()
 }
 
-fn mirror() -> Mirror {
+pub(super) fn mirror() -> Mirror {
     Mirror {
         definition: MirrorDefinition {
             bootstrap: vec!["kafka-1:9093".to_owned()],

@@ -39,7 +39,7 @@ impl<B: Backend> Handler<ChangeMirror> for Handlers<B> {
         };
         self.change_meta::<()>(command).await?;
         match change {
-            _ if change.alteration().is_some() => info!(mirror = name, "mirror altered"),
+            MirrorChange::Alter(_) => info!(mirror = name, "mirror altered"),
             MirrorChange::Create { .. } => info!(mirror = name, "mirror created"),
             MirrorChange::Pause => info!(mirror = name, "mirror paused"),
             MirrorChange::Resume { .. } => info!(mirror = name, "mirror resumed"),

@@ -1,6 +1,7 @@
 //! Mirrors, and the states of their topics. Only a reversal makes a promoted topic a copy again.
 
 use super::{Change, handover, topics};
+use control_api::compat;
 use control_api::handover::Reversal;
 use control_api::ids::TopicId;
 use control_api::image::MetadataEvent;
@@ -18,7 +19,8 @@ type Outcome = Result<(), ControlError>;
 
 pub(super) fn apply(change: &mut Change, name: &str, wanted: &MirrorChange) -> Outcome {
     let has_handovers = change.image.feature_level >= Level::HANDOVERS;
-    let alteration = wanted.alteration().filter(|_| has_handovers);
+    let upgraded = compat::alteration::upgrade(wanted).filter(|_| has_handovers);
+    let wanted = upgraded.as_ref().unwrap_or(wanted);
     let mut mirror = match (change.image.mirrors.by_name.get(name), wanted) {
         (
             _,
@@ -30,7 +32,6 @@ pub(super) fn apply(change: &mut Change, name: &str, wanted: &MirrorChange) -> O
             return handover::set_rolled_back(change, topic, is_rolled_back);
         }
         (Some(known), _) => known.clone(),
-        (None, _) if alteration.is_some() => return Err(unknown(name)),
         (
             None,
             MirrorChange::Create {
@@ -50,20 +51,18 @@ pub(super) fn apply(change: &mut Change, name: &str, wanted: &MirrorChange) -> O
         (None, MirrorChange::Delete { .. }) => return Ok(()),
         (None, _) => return Err(unknown(name)),
     };
-    if let Some(definition) = alteration {
-        mirror.definition = definition.clone();
-    }
     match wanted {
         MirrorChange::Create { definition, .. } if *definition != mirror.definition => {
             return Err(invalid(format!("mirror {name} exists with other settings")));
         }
         // The operator asks for a new copy of the promoted topics that were deleted.
-        MirrorChange::Create { .. } if has_handovers && alteration.is_none() => {
+        MirrorChange::Create { .. } if has_handovers => {
             mirror
                 .promoted
                 .retain(|it| change.image.topic(it).is_some());
         }
         MirrorChange::Create { .. } | MirrorChange::SetRolledBack { .. } => {}
+        MirrorChange::Alter(definition) => mirror.definition = definition.clone(),
         MirrorChange::Pause => mirror.is_paused = true,
         MirrorChange::Resume {
             bytes_per_second,

@@ -70,10 +70,10 @@ impl<'a> Mirrors<'a> {
         let has_new_route =
             new.bootstrap != old.bootstrap || new.client_config != old.client_config;
         let answer = self
-            .apply(name, MirrorChange::alter(new), "altered")
+            .apply(name, MirrorChange::Alter(new), "altered")
             .await?;
         if has_new_route && let Some(reason) = self.wait_for_contact(name).await? {
-            self.change(name, MirrorChange::alter(old)).await?;
+            self.change(name, MirrorChange::Alter(old)).await?;
             bail!("mirror {name} keeps its settings, because the new ones fail: {reason}");
         }
         Ok(answer)

@@ -236,6 +236,10 @@ fn mirror(name: &str, change: &MirrorChange, image: &MetadataImage) -> Option<Ch
             let settings = mirror_settings(Some(*bytes_per_second), Some(*skips_expired));
             ("create_mirror", format!("source={source} {settings}"))
         }
+        MirrorChange::Alter(definition) => {
+            let source = definition.bootstrap.join(",");
+            ("alter_mirror", format!("source={source}"))
+        }
         MirrorChange::Pause => ("pause_mirror", String::new()),
         MirrorChange::Resume {
             bytes_per_second,

@@ -3,6 +3,7 @@
 //! Only decoders, encoders and `apply` import this module. The old forms also arrive at level 12,
 //! from a command-line tool or from a broker whose metadata is behind, so a conversion loses nothing.
 
+pub mod alteration;
 pub(crate) mod export;
 pub(crate) mod failures;
 pub(crate) mod log_ends;
@@ -18,6 +19,7 @@ pub(crate) fn downgrade_request(request: &Request) -> Option<Request> {
         Request::BeginExport { token } => Some(export::begin_request(*token)),
         Request::ReadExport { token, number } => Some(export::read_request(*token, *number)),
         Request::ReportOwners(reports) => Some(owners::downgrade_request(reports)),
+        Request::ChangeMirror { name, change } => alteration::downgrade_request(name, change),
         _ => None,
     }
 }
@@ -26,6 +28,7 @@ pub(crate) fn upgrade_request(request: Request) -> Request {
     let upgraded = match &request {
         Request::ExportOffsets { after: Some(key) } => export::upgrade_request(key),
         Request::ChangeGroups(changes) => owners::upgrade_request(changes),
+        Request::ChangeMirror { name, change } => alteration::upgrade_request(name, change),
         _ => None,
     };
     upgraded.unwrap_or(request)

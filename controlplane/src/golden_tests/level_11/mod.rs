@@ -3,6 +3,7 @@
 //! The tests spell out the old bytes as tuples, which are archived as the old structs were. So they
 //! do not depend on the conversions that they check.
 
+pub(super) mod alteration;
 pub(super) mod export;
 mod failures;
 mod log_ends;
@@ -11,8 +12,12 @@ pub(super) mod owners;
 mod share;
 
 use super::golden;
+use crate::command::MetaCommand;
+use crate::meta::MetaState;
 use control_api::codec::{self, Encode, Format, Tag};
+use control_api::ids::Position;
 use control_api::level::Level;
+use control_api::message::Response;
 use std::fmt::Debug;
 
 const LEVEL: Level = Level(11);
@@ -37,4 +42,24 @@ fn assert_rewritten<T: Format>(file: &str) {
     let stored = golden(file, || panic!("{file} is gone"));
     let value: T = codec::decode(&stored).unwrap();
     assert_eq!(codec::encode_at(LEVEL, &value), stored, "{file}");
+}
+
+/// Applies a command as the log of the state's level has it.
+fn apply(state: &mut MetaState, command: &MetaCommand) -> Response {
+    let bytes = codec::encode_at(state.feature_level(), command);
+    let at = Position {
+        term: 1,
+        index: state.image().position().index + 1,
+    };
+    state.apply(at, &codec::decode(&bytes).unwrap()).0
+}
+
+fn bootstrapped(feature_level: Level) -> MetaState {
+    let mut state = MetaState::default();
+    let bootstrap = MetaCommand::Bootstrap {
+        cluster_id: "cluster".to_owned(),
+        feature_level,
+    };
+    apply(&mut state, &bootstrap);
+    state
 }
