@@ -14,6 +14,7 @@ use control_api::compat::share::ShareChangesV1;
 use control_api::formats;
 use control_api::frame::REQUEST_BYTES_MAX;
 use control_api::groups::{Authority, CoordinatorClaim, GroupChange};
+use control_api::handover::Reversal;
 pub use control_api::ids::RegisteredBroker;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::level::Level;
@@ -163,6 +164,10 @@ pub enum MetaCommand {
         name: String,
         topics: Vec<NewMirroredTopic>,
     },
+    ReverseTopic {
+        name: String,
+        reversal: Reversal,
+    },
     /// Nothing can be committed between these fences, so no replica stops being a holder.
     FenceBrokers(Vec<RegisteredBroker>),
     /// Replaces the lists of brokers that new partitions avoid.
@@ -207,6 +212,7 @@ formats! {
         232 ChangeBackup(BackupChange),
         158 ChangeMirror { name: String, change: MirrorChange },
         159 AddMirroredTopics { name: String, topics: Vec<NewMirroredTopic> },
+        237 ReverseTopic { name: String, reversal: Reversal },
         174 FenceBrokers(Vec<RegisteredBroker>),
         175 AvoidBrokers(AvoidedBrokers),
     }
@@ -258,6 +264,7 @@ impl Command for MetaCommand {
             MetaCommand::ChangeMirror { .. } | MetaCommand::AddMirroredTopics { .. } => {
                 Level::MIRRORS
             }
+            MetaCommand::ReverseTopic { .. } => Level::HANDOVERS,
             MetaCommand::FenceBrokers(_) | MetaCommand::AvoidBrokers(_) => Level::PARTIAL_FAILURES,
         }
     }

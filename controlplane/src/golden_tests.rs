@@ -119,6 +119,7 @@ fn every_version_of_everything_is_still_read() {
             share::requests(),
             vec![level_11::owners::request()],
             mirror::requests(),
+            vec![level_11::reversal::request()],
             safe_defaults::requests(),
         ]
         .concat(),
@@ -173,6 +174,7 @@ fn every_version_of_everything_is_still_read() {
             tiering::commands(),
             vec![backup::command()],
             mirror::commands(),
+            vec![level_11::reversal::command()],
             vec![safe_defaults::command()],
             partial_failures::commands(),
         ]

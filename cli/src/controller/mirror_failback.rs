@@ -7,9 +7,8 @@ use crate::model::records::RecordCount;
 use crate::target::Brokers;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use control_api::handover::{CLEARING_SEQUENCE, Reversal};
-use control_api::message::NewTopic;
-use control_api::mirror::{ImportedOffsets, MirrorChange, MirrorDefinition, NewMirroredTopic};
+use control_api::handover::{CLEARING_SEQUENCE, Reversal, ReversalStep};
+use control_api::mirror::{ImportedOffsets, MirrorChange, MirrorDefinition};
 use controlplane::operator::mirror::Mirrors;
 use controlplane::operator::{Answer, Form, Table};
 use dataplane::mirror::selection::Selection;
@@ -111,7 +110,7 @@ pub(super) async fn reverse(
     mirrors.create(name, options.creation).await?;
     for pair in &pairs {
         mirrors
-            .reverse_topic(name, step(pair, Reversal::Freeze))
+            .reverse_topic(name, step(pair, ReversalStep::Freeze))
             .await?;
     }
     let status = mirrors.find(name).await?;
@@ -148,7 +147,7 @@ pub(super) async fn reverse(
                 mirrors.import_offsets(clearing).await?;
             }
         }
-        let rewind = Reversal::Rewind(plans.iter().map(|it| it.point).collect());
+        let rewind = ReversalStep::Rewind(plans.iter().map(|it| it.point).collect());
         mirrors.reverse_topic(name, step(pair, rewind)).await?;
         let file = saved.file.map(|it| it.display().to_string());
         table.row([json!(pair.name), json!(saved.records), json!(file)]);
@@ -215,21 +214,16 @@ async fn save(
     )
 }
 
-fn step(pair: &Pair, step: Reversal) -> NewMirroredTopic {
-    let topic = NewTopic {
-        name: pair.name.clone(),
-        id: pair.local_id,
-        partitions: pair.partitions as i32,
-        replication_factor: -1,
-        assignment: Vec::new(),
-        configs: Default::default(),
-    };
-    // The later time tells which of two handovers of a topic is the newer one.
-    step.encode(
-        topic,
-        pair.source_id,
-        pair.handover.current_as_of_ms.saturating_add(1),
-    )
+fn step(pair: &Pair, step: ReversalStep) -> Reversal {
+    Reversal {
+        topic: pair.local_id,
+        topic_name: pair.name.clone(),
+        partitions: pair.partitions as u32,
+        source_id: pair.source_id,
+        // The later time tells which of two handovers of a topic is the newer one.
+        current_as_of_ms: pair.handover.current_as_of_ms.saturating_add(1),
+        step,
+    }
 }
 
 pub(super) fn rollback(

@@ -4,8 +4,8 @@
 //! that no partition has, and only this module knows them.
 
 use crate::ids::{LeaderEpoch, TopicId};
-use crate::message::NewTopic;
-use crate::mirror::{LastEpoch, MirroredTopic, NewMirroredTopic, StopReason};
+use crate::mirror::{LastEpoch, MirroredTopic, StopReason};
+use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
@@ -92,60 +92,32 @@ impl MirroredTopic {
 }
 
 /// One step of turning a topic into the copy of its former copy.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reversal {
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub struct Reversal {
+    pub topic: TopicId,
+    pub topic_name: String,
+    pub partitions: u32,
+    pub source_id: TopicId,
+    /// Becomes [`MirroredTopic::current_as_of_ms`].
+    pub current_as_of_ms: i64,
+    pub step: ReversalStep,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
+pub enum ReversalStep {
     /// Makes the topic read-only.
     Freeze,
     /// Truncates each partition, in the order of their numbers, and starts the copy there.
     Rewind(Vec<RewindPoint>),
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RewindPoint {
     pub offset: i64,
     /// The other cluster's leader epoch of the record before it, or -1.
     pub source_epoch: i32,
     /// Whether committed records follow it here.
     pub drops_records: bool,
-}
-
-impl Reversal {
-    /// `topic` has the id of the existing topic.
-    pub fn encode(self, topic: NewTopic, source_id: TopicId, current_ms: i64) -> NewMirroredTopic {
-        let mut first_offsets = BTreeMap::from([(u32::MAX, 0)]);
-        if let Reversal::Rewind(points) = self {
-            for (number, point) in (0..).zip(points) {
-                first_offsets.insert(number, point.offset);
-                let flags = i64::from(point.source_epoch) << 1 | i64::from(point.drops_records);
-                first_offsets.insert(number | CUT, flags);
-            }
-        }
-        NewMirroredTopic {
-            topic,
-            source_id,
-            first_offsets,
-            created_ms: current_ms,
-        }
-    }
-
-    /// `None` for an ordinary new topic.
-    pub fn decode(new: &NewMirroredTopic) -> Option<Reversal> {
-        let offsets = &new.first_offsets;
-        offsets.get(&u32::MAX)?;
-        let points = offsets.range(..CUT).map(|(number, offset)| {
-            let flags = offsets.get(&(number | CUT)).copied().unwrap_or(-1);
-            RewindPoint {
-                offset: *offset,
-                source_epoch: (flags >> 1) as i32,
-                drops_records: flags & 1 == 1,
-            }
-        });
-        let points = Vec::from_iter(points);
-        Some(match points.is_empty() {
-            true => Reversal::Freeze,
-            false => Reversal::Rewind(points),
-        })
-    }
 }
 
 /// What a cluster tells another about a topic that is, or was, a copy.

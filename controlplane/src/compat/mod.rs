@@ -4,7 +4,7 @@
 //! which it is applied, so `apply` converts it back, and not the decoder.
 
 use crate::command::{MetaCommand, OffsetsCommand};
-use control_api::compat::{alteration, owners};
+use control_api::compat::{alteration, owners, reversal};
 
 /// The command as which this one is stored below level 12, unless that is its own kind.
 pub(crate) fn downgrade_offsets_command(command: &OffsetsCommand) -> Option<OffsetsCommand> {
@@ -22,6 +22,10 @@ pub(crate) fn downgrade_meta_command(command: &MetaCommand) -> Option<MetaComman
         MetaCommand::ChangeMirror { name, change } => Some(MetaCommand::ChangeMirror {
             change: alteration::downgrade(change)?,
             name: name.clone(),
+        }),
+        MetaCommand::ReverseTopic { name, reversal } => Some(MetaCommand::AddMirroredTopics {
+            name: name.clone(),
+            topics: vec![reversal::downgrade(reversal)],
         }),
         _ => None,
     }

@@ -7,9 +7,8 @@ use crate::offsets::growth::Growth;
 use crate::proposal;
 use control_api::calls::{
     AddMirroredTopics, ChangeMirror, DescribeMirrors, Handler, ImportOffsets, Outcome,
-    ReportMirror, Results,
+    ReportMirror, Results, ReverseTopic,
 };
-use control_api::handover::Reversal;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
@@ -80,11 +79,6 @@ impl<B: Backend> Handler<AddMirroredTopics> for Handlers<B> {
         AddMirroredTopics { name, topics }: AddMirroredTopics,
     ) -> Outcome<AddMirroredTopics> {
         self.0.require_leader(RaftGroup::Meta)?;
-        if topics.iter().any(|it| Reversal::decode(it).is_some()) {
-            return self
-                .change_meta(MetaCommand::AddMirroredTopics { name, topics })
-                .await;
-        }
         let wanted = topics.iter().map(|it| it.topic.clone()).collect();
         let (settled, refused) = self.0.meta(|state| proposal::topics(state.image(), wanted));
         let accepted = topics
@@ -104,6 +98,14 @@ impl<B: Backend> Handler<AddMirroredTopics> for Handlers<B> {
             }
         };
         Ok(proposal::weave(results, refused))
+    }
+}
+
+impl<B: Backend> Handler<ReverseTopic> for Handlers<B> {
+    async fn handle(&self, ReverseTopic { name, reversal }: ReverseTopic) -> Outcome<ReverseTopic> {
+        self.0.require_leader(RaftGroup::Meta)?;
+        self.change_meta(MetaCommand::ReverseTopic { name, reversal })
+            .await
     }
 }
 

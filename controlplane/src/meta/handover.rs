@@ -1,11 +1,11 @@
 //! The leader epochs and the records by which a topic changes its owner (feature level 11).
 
 use super::{Change, partition, tiering};
-use control_api::handover::{Reversal, RewindPoint};
+use control_api::handover::{Reversal, ReversalStep, RewindPoint};
 use control_api::ids::{LeaderEpoch, TopicId};
 use control_api::image::MetadataEvent;
 use control_api::message::ControlError;
-use control_api::mirror::{LastEpoch, MirrorState, MirroredTopic, NewMirroredTopic, StopReason};
+use control_api::mirror::{LastEpoch, MirrorState, MirroredTopic, StopReason};
 
 /// Gives each partition a new leader epoch. The cut is its start offset, even after an election.
 pub(super) fn await_cuts(change: &mut Change, topic: TopicId) {
@@ -64,10 +64,9 @@ pub(super) fn set_rolled_back(
 pub(super) fn reverse(
     change: &mut Change,
     mirror: &str,
-    new: &NewMirroredTopic,
-    step: Reversal,
+    reversal: &Reversal,
 ) -> Result<(), ControlError> {
-    let topic = new.topic.id;
+    let topic = reversal.topic;
     let count = partition_count(change, topic);
     let refuse = |why: &str| Err(ControlError::InvalidRequest(why.to_owned()));
     let known = change.image.mirrors.topics.get(&topic);
@@ -75,26 +74,26 @@ pub(super) fn reverse(
     if count == 0 {
         return Err(ControlError::UnknownTopic);
     }
-    if known.is_some_and(|it| it.mirror != mirror || it.source_id != new.source_id) {
+    if known.is_some_and(|it| it.mirror != mirror || it.source_id != reversal.source_id) {
         return refuse("it is the copy of another topic");
     }
     let is_frozen = known.map(MirroredTopic::is_frozen);
     let mut record = MirroredTopic {
         mirror: mirror.to_owned(),
-        source_id: new.source_id,
+        source_id: reversal.source_id,
         state: MirrorState::Mirroring,
         first_offsets: Default::default(),
         stopped: Default::default(),
-        current_as_of_ms: new.created_ms,
+        current_as_of_ms: reversal.current_as_of_ms,
         last_epochs: Default::default(),
     };
-    match (step, is_frozen) {
-        (Reversal::Freeze, Some(_)) | (Reversal::Rewind(_), Some(false)) => return Ok(()),
-        (Reversal::Freeze, None) => {
+    match (&reversal.step, is_frozen) {
+        (ReversalStep::Freeze, Some(_)) | (ReversalStep::Rewind(_), Some(false)) => return Ok(()),
+        (ReversalStep::Freeze, None) => {
             record.freeze();
             record.stopped = (0..count).map(|it| (it, StopReason::Truncated)).collect();
         }
-        (Reversal::Rewind(points), Some(true)) if points.len() == count as usize => {
+        (ReversalStep::Rewind(points), Some(true)) if points.len() == count as usize => {
             let has_leader = |number| {
                 partition(change.image, (topic, number)).is_some_and(|it| it.leader.is_some())
             };
@@ -102,7 +101,7 @@ pub(super) fn reverse(
                 return refuse("a partition has no leader");
             }
             for (number, point) in (0..).zip(points) {
-                rewind(change, &mut record, (topic, number), point);
+                rewind(change, &mut record, (topic, number), *point);
             }
         }
         _ => return refuse("it was promoted meanwhile, or has other partitions"),

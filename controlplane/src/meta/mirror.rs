@@ -194,26 +194,32 @@ fn is_divergence(reason: StopReason) -> bool {
     )
 }
 
+pub(super) fn reverse(change: &mut Change, name: &str, reversal: &Reversal) -> Outcome {
+    let known = change.image.mirrors.by_name.get(name);
+    let mut mirror = known.cloned().ok_or_else(|| unknown(name))?;
+    handover::reverse(change, name, reversal)?;
+    if mirror.promoted.remove(&reversal.topic_name) {
+        change.push(MetadataEvent::MirrorChanged {
+            name: name.to_owned(),
+            record: Some(mirror),
+        });
+    }
+    Ok(())
+}
+
 /// The topic is read-only from the entry that creates it.
 pub(super) fn add_topic(change: &mut Change, name: &str, new: &NewMirroredTopic) -> Outcome {
+    if change.image.feature_level >= Level::HANDOVERS
+        && let Some(reversal) = compat::reversal::upgrade(new)
+    {
+        return reverse(change, name, &reversal);
+    }
     let mirror = change
         .image
         .mirrors
         .by_name
         .get(name)
         .ok_or_else(|| unknown(name))?;
-    let reversal = Reversal::decode(new);
-    if let Some(step) = reversal.filter(|_| change.image.feature_level >= Level::HANDOVERS) {
-        let mut mirror = mirror.clone();
-        handover::reverse(change, name, new, step)?;
-        if mirror.promoted.remove(&new.topic.name) {
-            change.push(MetadataEvent::MirrorChanged {
-                name: name.to_owned(),
-                record: Some(mirror),
-            });
-        }
-        return Ok(());
-    }
     if change.image.topics.contains_key(&new.topic.id) {
         return Ok(());
     }

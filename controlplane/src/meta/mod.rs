@@ -358,6 +358,9 @@ impl MetaState {
                     .map(|new| mirror::add_topic(&mut change, name, new))
                     .collect(),
             ),
+            MetaCommand::ReverseTopic { name, reversal } => {
+                done(mirror::reverse(&mut change, name, reversal))
+            }
             MetaCommand::ChangeStorage(wanted) => done(storage_health::apply(&mut change, *wanted)),
             MetaCommand::CreateAcls(acls) => {
                 Response::Done(security::create_acls(&mut change, acls))

@@ -5,14 +5,14 @@ use super::health::some;
 use super::mirror_status::{describe, lags, notes, problems, waiting};
 use super::waiting::{ASK_TIME_MAX, LOOK_PAUSE, metadata};
 use anyhow::{Context, Result, bail, ensure};
-use control_api::calls::{AddMirroredTopics, ChangeMirror, DescribeMirrors, ImportOffsets};
+use control_api::calls::{ChangeMirror, DescribeMirrors, ImportOffsets, ReverseTopic};
 use control_api::client::{ClientError, ControlClient};
+use control_api::handover::Reversal;
 use control_api::ids::TopicId;
 use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::mirror::{
-    ImportedOffsets, MirrorChange, MirrorDefinition, MirrorState, MirrorStatus,
-    MirroredTopicStatus, NewMirroredTopic,
+    ImportedOffsets, MirrorChange, MirrorDefinition, MirrorState, MirrorStatus, MirroredTopicStatus,
 };
 use kafka_client::address_of;
 use serde_json::{Value, json};
@@ -103,11 +103,11 @@ impl<'a> Mirrors<'a> {
     }
 
     /// Takes one step of a topic's reversal.
-    pub async fn reverse_topic(&self, name: &str, step: NewMirroredTopic) -> Result<()> {
-        let failure = format!("cannot reverse topic {}", step.topic.name);
-        let call = AddMirroredTopics {
+    pub async fn reverse_topic(&self, name: &str, reversal: Reversal) -> Result<()> {
+        let failure = format!("cannot reverse topic {}", reversal.topic_name);
+        let call = ReverseTopic {
             name: name.to_owned(),
-            topics: vec![step],
+            reversal,
         };
         let results = self
             .client

@@ -25,6 +25,7 @@ use crate::failures::FailureKind;
 use crate::frame::{META_GROUP as META, OFFSETS_GROUP as OFFSETS};
 use crate::groups::parts::{GroupPage, PageStart};
 use crate::groups::{CoordinatorClaim, GroupChange, GroupSummaries, LogEnd, StoredGroup};
+use crate::handover::Reversal;
 use crate::heartbeat::HeartbeatWithoutClock;
 use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, Position, RegisteredBroker, TopicId};
 use crate::latency::RoundTrip;
@@ -171,6 +172,8 @@ calls! {
 
     62 ChangeMirror { name: String, change: MirrorChange } -> (), META, Level::MIRRORS;
     63 AddMirroredTopics { name: String, topics: Vec<NewMirroredTopic> } -> Results [topics], META, Level::MIRRORS;
+    /// Returns one result.
+    133 ReverseTopic { name: String, reversal: Reversal } -> Results, META, Level::HANDOVERS;
     /// It is not stored.
     64 ReportMirror { name: String, report: MirrorReport } was [1 below 12: NamedReportV1]
         -> (), META, Level::MIRRORS;

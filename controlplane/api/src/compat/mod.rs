@@ -9,6 +9,7 @@ pub(crate) mod failures;
 pub(crate) mod log_ends;
 pub(crate) mod mirror_report;
 pub mod owners;
+pub mod reversal;
 pub mod share;
 
 use crate::message::{Request, Response};
@@ -20,6 +21,9 @@ pub(crate) fn downgrade_request(request: &Request) -> Option<Request> {
         Request::ReadExport { token, number } => Some(export::read_request(*token, *number)),
         Request::ReportOwners(reports) => Some(owners::downgrade_request(reports)),
         Request::ChangeMirror { name, change } => alteration::downgrade_request(name, change),
+        Request::ReverseTopic { name, reversal } => {
+            Some(reversal::downgrade_request(name, reversal))
+        }
         _ => None,
     }
 }
@@ -29,6 +33,7 @@ pub(crate) fn upgrade_request(request: Request) -> Request {
         Request::ExportOffsets { after: Some(key) } => export::upgrade_request(key),
         Request::ChangeGroups(changes) => owners::upgrade_request(changes),
         Request::ChangeMirror { name, change } => alteration::upgrade_request(name, change),
+        Request::AddMirroredTopics { name, topics } => reversal::upgrade_request(name, topics),
         _ => None,
     };
     upgraded.unwrap_or(request)

@@ -9,6 +9,7 @@ mod failures;
 mod log_ends;
 mod mirror_report;
 pub(super) mod owners;
+pub(super) mod reversal;
 mod share;
 
 use super::golden;
