@@ -10,6 +10,7 @@ pub(crate) use self::pruning::IdRank;
 use control_api::backup::BackupChange;
 use control_api::balancing::AutomaticMove;
 use control_api::codec::{self, Format};
+use control_api::compat::imports::ImportsV1;
 use control_api::compat::share::ShareChangesV1;
 use control_api::formats;
 use control_api::frame::REQUEST_BYTES_MAX;
@@ -341,7 +342,7 @@ formats! {
         168 ExpireUnsubscribed(UnsubscribedOffsets),
         169 ChangeTransactions(Vec<TransactionChange>),
         170 ChangeShares(Vec<ShareChange>) was [1 below 12: ShareChangesV1],
-        171 ImportOffsets(Vec<ImportedOffsets>),
+        171 ImportOffsets(Vec<ImportedOffsets>) was [1 below 12: ImportsV1],
         172 PruneIds(IdPruning),
         173 ChangeGroupsAndOwners { changes: Vec<GroupChange>, owners: Vec<Ownership> },
     }

@@ -7,8 +7,8 @@ use crate::model::records::RecordCount;
 use crate::target::Brokers;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use control_api::handover::{CLEARING_SEQUENCE, Reversal, ReversalStep};
-use control_api::mirror::{ImportedOffsets, MirrorChange, MirrorDefinition};
+use control_api::handover::{Reversal, ReversalStep};
+use control_api::mirror::{ImportKind, ImportedOffsets, MirrorChange, MirrorDefinition};
 use controlplane::operator::mirror::Mirrors;
 use controlplane::operator::{Answer, Form, Table};
 use dataplane::mirror::selection::Selection;
@@ -140,9 +140,11 @@ pub(super) async fn reverse(
             for removed in partitions.chunks(PARTITIONS_PER_CALL_MAX) {
                 let clearing = ImportedOffsets {
                     group: group.name.clone(),
-                    sequence: CLEARING_SEQUENCE,
+                    // No import is later.
+                    sequence: u64::MAX,
                     offsets: Vec::new(),
                     removed: removed.to_vec(),
+                    kind: ImportKind::Clearing,
                 };
                 mirrors.import_offsets(clearing).await?;
             }

@@ -16,10 +16,6 @@ pub const CONFIG_KEY: &str = "mirror.handover";
 /// topic into that state.
 pub const PROMOTED: &str = "promoted";
 pub const ROLLED_BACK: &str = "rolled-back";
-/// The sequence number of an import that also removes offsets that were committed locally.
-pub const CLEARING_SEQUENCE: u64 = u64::MAX;
-/// The leader epoch of an imported offset that is a share group's start offset.
-pub const SHARE_START_EPOCH: i32 = -2;
 
 const REWIND: u32 = 1 << 31;
 const PROMOTION: u32 = 1 << 30;

@@ -287,6 +287,17 @@ pub struct ImportedOffsets {
     pub offsets: Vec<PartitionOffset>,
     /// The source no longer has these. Only imported offsets are removed.
     pub removed: Vec<(TopicId, u32)>,
+    pub kind: ImportKind,
+}
+
+/// All but the first need feature level 11. New variants go last.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ImportKind {
+    Commits,
+    /// The offsets are the start offsets of a share group.
+    ShareStarts,
+    /// Also removes offsets that were committed here, and the share state of their topics.
+    Clearing,
 }
 
 impl ImportedOffsets {

@@ -7,9 +7,9 @@ use control_api::ids::TopicId;
 use control_api::image::MetadataEvent;
 use control_api::message::{NewTopic, Request, Response};
 use control_api::mirror::{
-    Drain, ImportedOffsets, LastEpoch, Mirror, MirrorChange, MirrorDefinition, MirrorFilter,
-    MirrorReport, MirrorState, MirrorStatus, MirroredTopic, MirroredTopicStatus, NewMirroredTopic,
-    Progress, StopReason,
+    Drain, ImportKind, ImportedOffsets, LastEpoch, Mirror, MirrorChange, MirrorDefinition,
+    MirrorFilter, MirrorReport, MirrorState, MirrorStatus, MirroredTopic, MirroredTopicStatus,
+    NewMirroredTopic, Progress, StopReason,
 };
 
 pub(super) const IMAGE: &str = "image-MetadataImage-Mirrors.3";
@@ -121,6 +121,7 @@ fn imports() -> Vec<ImportedOffsets> {
         sequence: 2 << 40,
         offsets: vec![offset],
         removed: vec![(TOPIC, 1)],
+        kind: ImportKind::ShareStarts,
     }]
 }
 

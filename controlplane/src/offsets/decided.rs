@@ -11,6 +11,7 @@
 
 use super::{Committed, Completed, ConsumerGroup, OffsetsState, Size, invalid};
 use crate::rules::Rules;
+use control_api::compat;
 use control_api::groups::{
     Authority, CoordinatorClaim, GroupAction, GroupChange, PartitionOffset, StoredGroup,
     StoredMembers,
@@ -118,7 +119,7 @@ impl OffsetsState {
             })
         };
         let is_in_use = import.offsets.iter().any(is_local);
-        self.commit_offsets(name, by, &import.offsets)?;
+        self.commit_offsets(name, by, &compat::imports::old_offsets(import))?;
         match is_in_use {
             true => Err(ControlError::FencedCommit),
             false => Ok(()),

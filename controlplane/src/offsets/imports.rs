@@ -3,9 +3,8 @@
 
 use super::OffsetsState;
 use control_api::groups::{Authority, GroupAction};
-use control_api::handover::{CLEARING_SEQUENCE, SHARE_START_EPOCH};
 use control_api::message::ControlError;
-use control_api::mirror::ImportedOffsets;
+use control_api::mirror::{ImportKind, ImportedOffsets};
 use control_api::share::{PartitionId, ShareReset};
 use std::sync::Arc;
 
@@ -17,7 +16,7 @@ impl OffsetsState {
     ) -> Result<(), ControlError> {
         let name = import.group.as_str();
         let by = import.authority();
-        let is_clearing = import.sequence == CLEARING_SEQUENCE;
+        let is_clearing = import.kind == ImportKind::Clearing;
         let author = |key: &PartitionId| Some(self.groups.get(name)?.offsets.get(key)?.by);
         let is_stale = |key: &&PartitionId| author(key).is_some_and(|it| is_clearing || it < by);
         let stale = Vec::from_iter(import.removed.iter().filter(is_stale).copied());
@@ -28,12 +27,11 @@ impl OffsetsState {
             self.shares
                 .remove_topics(name, import.removed.iter().map(|(topic, _)| topic));
         }
-        match import.offsets.first() {
-            None => return Ok(()),
-            Some(first) if first.leader_epoch == SHARE_START_EPOCH => {
-                return self.import_shares(import);
-            }
-            Some(_) => {}
+        if import.offsets.is_empty() {
+            return Ok(());
+        }
+        if import.kind == ImportKind::ShareStarts {
+            return self.import_shares(import);
         }
         let commit = GroupAction::Commit(Vec::new());
         self.check_type(name, &commit)

@@ -15,7 +15,7 @@ use control_api::groups::PartitionOffset;
 use control_api::ids::TopicId;
 use control_api::message::{ConfigResource, OffsetSelection};
 use control_api::mirror::{
-    ImportedOffsets, MirrorChange, MirrorDefinition, MirrorImage, StopReason,
+    ImportKind, ImportedOffsets, MirrorChange, MirrorDefinition, MirrorImage, StopReason,
 };
 use controlplane::command::MetaCommand;
 use dataplane::io::Io;
@@ -492,6 +492,7 @@ impl Destination {
                 sequence: self.commits,
                 removed: Vec::new(),
                 offsets,
+                kind: ImportKind::Commits,
             }]),
         );
     }

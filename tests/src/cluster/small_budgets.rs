@@ -7,7 +7,7 @@ use control_api::calls::{ImportOffsets, ReportOwners};
 use control_api::groups::PartitionOffset;
 use control_api::ids::TopicId;
 use control_api::message::{ControlError, Request, Response};
-use control_api::mirror::ImportedOffsets;
+use control_api::mirror::{ImportKind, ImportedOffsets};
 use control_api::owners::{OwnerReport, Subject};
 use dataplane::io::Io;
 use wire::ErrorCode;
@@ -84,6 +84,7 @@ fn large_offsets(group: String) -> ImportedOffsets {
         sequence: 1,
         offsets: (0..5).map(offset).collect(),
         removed: Vec::new(),
+        kind: ImportKind::Commits,
     }
 }
 

@@ -18,6 +18,7 @@ use crate::backup::BackupChange;
 use crate::balancing::{BalancerStatus, ShardReport};
 use crate::clock::{ClockBounds, ClockStatus};
 use crate::compat::failures::FailureV1;
+use crate::compat::imports::ImportsV1;
 use crate::compat::log_ends::LogEndsV1;
 use crate::compat::mirror_report::NamedReportV1;
 use crate::compat::share::ShareChangesV1;
@@ -180,7 +181,8 @@ calls! {
     /// Linearizable.
     65 DescribeMirrors -> Vec<MirrorStatus>, META, Level::MIRRORS;
     /// A group that is in use here gets `FencedCommit`, and keeps what it has committed.
-    66 ImportOffsets(groups: Vec<ImportedOffsets>) -> Results [groups], OFFSETS, Level::MIRRORS;
+    66 ImportOffsets(groups: Vec<ImportedOffsets>) was [1 below 12: ImportsV1]
+        -> Results [groups], OFFSETS, Level::MIRRORS;
 
     // Security.
 

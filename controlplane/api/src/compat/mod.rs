@@ -6,6 +6,7 @@
 pub mod alteration;
 pub(crate) mod export;
 pub(crate) mod failures;
+pub mod imports;
 pub(crate) mod log_ends;
 pub(crate) mod mirror_report;
 pub mod owners;

@@ -6,6 +6,7 @@
 pub(super) mod alteration;
 pub(super) mod export;
 mod failures;
+mod imports;
 mod log_ends;
 mod mirror_report;
 pub(super) mod owners;

@@ -8,10 +8,9 @@ use crate::mirror::source::Source;
 use anyhow::{Context, Result};
 use control_api::calls::{ExportOffsets, ImportOffsets};
 use control_api::groups::PartitionOffset;
-use control_api::handover::SHARE_START_EPOCH;
 use control_api::level::Level;
 use control_api::message::ControlError;
-use control_api::mirror::ImportedOffsets;
+use control_api::mirror::{ImportKind, ImportedOffsets};
 use control_api::share::PartitionId;
 use kafka_client::Client;
 use kafka_client::error::code_of;
@@ -152,7 +151,13 @@ impl GroupCopier {
                         self.known.remove(&group);
                     }
                     if is_news {
-                        self.split(&group, &offsets, &removed, &mut imports);
+                        self.split(
+                            &group,
+                            ImportKind::Commits,
+                            &offsets,
+                            &removed,
+                            &mut imports,
+                        );
                     }
                 }
                 self.import(source, imports, &mut outcome.problems).await;
@@ -211,10 +216,7 @@ impl GroupCopier {
             (key, (it.start.max(end.unwrap_or(0)), String::new()))
         });
         let commits = commits.collect();
-        let mut offsets = translate(commits, topics, source.shard.io.clock().latest_ms);
-        offsets
-            .iter_mut()
-            .for_each(|it| it.leader_epoch = SHARE_START_EPOCH);
+        let offsets = translate(commits, topics, source.shard.io.clock().latest_ms);
         if offsets.is_empty() {
             return Ok(false);
         }
@@ -230,7 +232,7 @@ impl GroupCopier {
         let hash = Some(hash_of(&offsets));
         if self.known_shares.insert(group.to_owned(), hash) != Some(hash) || is_final {
             let mut imports = Vec::new();
-            self.split(group, &offsets, &[], &mut imports);
+            self.split(group, ImportKind::ShareStarts, &offsets, &[], &mut imports);
             self.import(source, imports, problems).await;
         }
         Ok(true)
@@ -239,6 +241,7 @@ impl GroupCopier {
     fn split(
         &self,
         group: &str,
+        kind: ImportKind,
         offsets: &[PartitionOffset],
         removed: &[PartitionId],
         imports: &mut Vec<ImportedOffsets>,
@@ -251,6 +254,7 @@ impl GroupCopier {
             sequence,
             offsets: offsets.to_vec(),
             removed: removed.to_vec(),
+            kind,
         };
         imports.extend(offsets.chunks(OFFSETS_PER_PART_MAX).map(|it| part(it, &[])));
         imports.extend(removed.chunks(OFFSETS_PER_PART_MAX).map(|it| part(&[], it)));
