@@ -230,12 +230,13 @@ fn every_version_of_everything_is_still_read() {
         .map(str::to_owned),
     );
     known.insert(replica_health::DISK_FULL.to_owned());
+    known.insert(level_11::mirrored_topic::IMAGE.to_owned());
     known.insert(level_11::alteration::COMMAND.to_owned());
     known.extend([GROUP_PARTS, SECURITY_SECTIONS, STAGE, TRANSACTION_SECTIONS].map(str::to_owned));
     known.extend([OWNER_REPORTS, OWNER_SECTIONS].map(str::to_owned));
     known.extend([packed_ids::PACKING, packed_ids::STATE].map(str::to_owned));
     known.extend(quorum_changes().into_iter().map(|(file, _)| file));
-    known.extend(["meta-command-RollBack.1", "event-RolledBack.1"].map(str::to_owned));
+    known.extend(["meta-command-RollBack.1", "event-RolledBack.2"].map(str::to_owned));
     // Those of a partition's log, its remote tier and the journal are the data plane's.
     let is_ours = |name: &str| {
         !["log-", "tiered-", "journal-", "backup-"]

@@ -118,7 +118,7 @@ pub(super) async fn reverse(
         status
             .topics
             .iter()
-            .any(|it| it.id == pair.local_id && it.record.is_frozen())
+            .any(|it| it.id == pair.local_id && it.record.is_frozen)
     };
     let frozen = Vec::from_iter(pairs.iter().filter(is_frozen));
     let names = Vec::from_iter(frozen.iter().map(|it| it.name.as_str()));

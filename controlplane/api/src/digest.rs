@@ -6,6 +6,7 @@
 //! later version adds counts only where it is not what an earlier one takes it for.
 
 use crate::codec::Encode;
+use crate::compat::mirrored_topic::MirroredTopicV1;
 use crate::ids::{BrokerId, TopicId};
 use crate::image::{BrokerRecord, MetadataEvent, MetadataImage, PartitionRecord, TopicRecord};
 use crate::level::Level;
@@ -178,8 +179,10 @@ impl MetadataImage {
         archived_entry("mirror", &record.map(|it| (name.to_owned(), it.clone())))
     }
 
+    /// It is that of the old form at every level, so that raising the level changes no entry.
     fn mirrored_entry(&self, id: TopicId) -> u64 {
-        let record = self.mirrors.topics.get(&id).map(|it| (id, it.clone()));
+        let record = self.mirrors.topics.get(&id);
+        let record = record.map(|it| (id, MirroredTopicV1::from(it)));
         archived_entry("mirrored topic", &record)
     }
 

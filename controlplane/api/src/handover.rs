@@ -1,7 +1,4 @@
 //! The handover of a topic between two clusters (feature level 11, `docs/internals/mirror.md`).
-//!
-//! The types of [`crate::mirror`] are released and cannot grow. So a handover is stored under keys
-//! that no partition has, and only this module knows them.
 
 use crate::ids::{LeaderEpoch, TopicId};
 use crate::mirror::{LastEpoch, MirroredTopic, StopReason};
@@ -17,12 +14,8 @@ pub const CONFIG_KEY: &str = "mirror.handover";
 pub const PROMOTED: &str = "promoted";
 pub const ROLLED_BACK: &str = "rolled-back";
 
-const REWIND: u32 = 1 << 31;
-const PROMOTION: u32 = 1 << 30;
-const CUT: u32 = 1 << 29;
-
 /// Where a reversed partition's own records end, and the copy of the other cluster's begins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rewind {
     pub offset: i64,
     /// The first leader epoch of the copy.
@@ -30,60 +23,20 @@ pub struct Rewind {
 }
 
 impl MirroredTopic {
-    /// The copy's end at the promotion, with the source's epoch there. The partition's leader
-    /// reports it just after the promotion.
-    pub fn cut(&self, partition: u32) -> Option<LastEpoch> {
-        self.last_epochs.get(&(partition | CUT)).copied()
-    }
-
+    /// Ignores a cut that is not awaited.
     pub fn set_cut(&mut self, partition: u32, cut: LastEpoch) {
-        if self.last_epochs.remove(&(partition | PROMOTION)).is_some() {
-            self.last_epochs.insert(partition | CUT, cut);
+        if self.awaited_cuts.remove(&partition).is_some() {
+            self.cuts.insert(partition, cut);
         }
     }
 
-    /// The partitions whose cut is not reported yet, each with the leader epoch that starts there.
-    pub fn awaited_cuts(&self) -> impl Iterator<Item = (u32, LeaderEpoch)> {
-        let awaited = self.last_epochs.range(PROMOTION..REWIND);
-        awaited.map(|(key, it)| (key & !PROMOTION, LeaderEpoch(it.source_epoch)))
-    }
-
-    pub fn await_cut(&mut self, partition: u32, epoch: LeaderEpoch) {
-        let entry = LastEpoch {
-            end: -1,
-            source_epoch: epoch.0,
-        };
-        self.last_epochs.insert(partition | PROMOTION, entry);
-    }
-
     pub fn rewind(&self, partition: u32) -> Option<Rewind> {
-        let entry = self.last_epochs.get(&(partition | REWIND))?;
-        Some(Rewind {
-            offset: entry.end,
-            epoch: LeaderEpoch(entry.source_epoch),
-        })
-    }
-
-    pub fn set_rewind(&mut self, partition: u32, offset: i64, epoch: LeaderEpoch) {
-        let entry = LastEpoch {
-            end: offset,
-            source_epoch: epoch.0,
-        };
-        self.last_epochs.insert(partition | REWIND, entry);
+        self.rewinds.get(&partition).copied()
     }
 
     /// Whether the only thing that has stopped the copy is that the source has deleted the topic.
     pub fn is_deleted_at_source(&self) -> bool {
         !self.stopped.is_empty() && self.stopped.values().all(|it| *it == StopReason::Deleted)
-    }
-
-    /// Whether a reversal has made the topic read-only, and has not rewound it yet.
-    pub fn is_frozen(&self) -> bool {
-        self.first_offsets.contains_key(&REWIND)
-    }
-
-    pub fn freeze(&mut self) {
-        self.first_offsets.insert(REWIND, 0);
     }
 }
 
@@ -133,13 +86,12 @@ pub struct Handover {
 
 impl Handover {
     pub fn of(record: &MirroredTopic) -> Handover {
-        let cuts = record.last_epochs.range(CUT..PROMOTION);
         Handover {
             source_id: record.source_id,
             is_promoted: record.is_promoted(),
             is_rolled_back: record.is_rolled_back(),
             current_as_of_ms: record.current_as_of_ms,
-            cuts: cuts.map(|(key, cut)| (key & !CUT, *cut)).collect(),
+            cuts: record.cuts.clone(),
         }
     }
 }
@@ -204,10 +156,11 @@ mod tests {
             stopped: BTreeMap::new(),
             current_as_of_ms: 5,
             last_epochs: BTreeMap::new(),
+            awaited_cuts: [(1, LeaderEpoch(4))].into(),
+            cuts: BTreeMap::new(),
+            rewinds: BTreeMap::new(),
+            is_frozen: false,
         };
-        record.set_rewind(1, 20, LeaderEpoch(2));
-        record.await_cut(1, LeaderEpoch(4));
-        assert_eq!(Vec::from_iter(record.awaited_cuts()), [(1, LeaderEpoch(4))]);
         for end in [70, 80] {
             record.set_cut(
                 1,
@@ -217,7 +170,7 @@ mod tests {
                 },
             );
         }
-        assert_eq!(record.awaited_cuts().count(), 0);
+        assert!(record.awaited_cuts.is_empty());
         let text = Handover::of(&record).to_string();
         assert_eq!(text, "0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a promoted 5 1:70:3");
         assert_eq!(text.parse(), Ok(Handover::of(&record)));

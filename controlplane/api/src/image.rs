@@ -5,6 +5,7 @@
 
 use crate::backup::BackupImage;
 use crate::codec::{CodecError, check_level};
+use crate::compat::mirrored_topic::TopicChangedV1;
 use crate::ids::{
     BrokerEpoch, BrokerId, Incarnation, LeaderEpoch, PartitionEpoch, Position, TopicId,
 };
@@ -224,7 +225,8 @@ crate::formats! {
         106 StoreClaimsChanged(StoreClaims),
         107 DeletedTopicChanged { topic: TopicId, record: Option<DeletedTopic> },
         108 MirrorChanged { name: String, record: Option<Mirror> },
-        109 MirroredTopicChanged { topic: TopicId, record: Option<MirroredTopic> },
+        109 MirroredTopicChanged { topic: TopicId, record: Option<MirroredTopic> }
+            was [1 below 12: TopicChangedV1],
         110 BackupChanged(BackupImage),
     }
 }

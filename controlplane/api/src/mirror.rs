@@ -1,6 +1,7 @@
 //! Mirrors: copies of another cluster's topics at the same offsets. `docs/internals/mirror.md` has the design.
 
 use crate::groups::{Authority, PartitionOffset};
+use crate::handover::Rewind;
 use crate::ids::{LeaderEpoch, TopicId};
 use crate::map::Map;
 use crate::message::{NewPartitions, NewTopic};
@@ -85,6 +86,14 @@ pub struct MirroredTopic {
     pub current_as_of_ms: i64,
     /// For partitions whose last batch was deleted at some time.
     pub last_epochs: BTreeMap<u32, LastEpoch>,
+    /// The partitions whose cut is not reported yet, each with the leader epoch that starts there.
+    pub awaited_cuts: BTreeMap<u32, LeaderEpoch>,
+    /// The copy's end at the promotion, with the source's epoch there. The partition's leader
+    /// reports it just after the promotion.
+    pub cuts: BTreeMap<u32, LastEpoch>,
+    pub rewinds: BTreeMap<u32, Rewind>,
+    /// Whether a reversal has made the topic read-only, and has not rewound it yet.
+    pub is_frozen: bool,
 }
 
 /// What a deleted batch said about its source.

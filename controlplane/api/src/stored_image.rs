@@ -3,6 +3,7 @@
 //! The types here never change, so the ones in `image.rs` can. A new field there goes into a new section.
 
 use crate::codec::{CodecError, check_level};
+use crate::compat::mirrored_topic;
 use crate::ids::{BrokerEpoch, BrokerId, Incarnation, LeaderEpoch, PartitionEpoch, TopicId};
 use crate::image::{BrokerRecord, CoordinatorRecord, MetadataImage, PartitionRecord, TopicRecord};
 use crate::level::{Level, Levels};
@@ -29,7 +30,8 @@ const REPLICA_STATES: SectionId = SectionId::new(13, 1);
 const STORE_CLAIMS: SectionId = SectionId::new(14, 1);
 const DELETED_TOPICS: SectionId = SectionId::new(15, 1);
 const MIRRORS: SectionId = SectionId::new(16, 1);
-const MIRRORED_TOPICS: SectionId = SectionId::new(17, 1);
+const MIRRORED_TOPICS_V1: SectionId = SectionId::new(17, 1);
+const MIRRORED_TOPICS: SectionId = SectionId::new(17, 2);
 const BACKUP: SectionId = SectionId::new(20, 1);
 const DEFAULT_MIN_ISRS: SectionId = SectionId::new(18, 1);
 
@@ -60,7 +62,12 @@ impl Sectioned for MetadataImage {
         sections.put(STORE_CLAIMS, &self.store_claims);
         sections.put(DELETED_TOPICS, &self.deleted_topics);
         sections.put(MIRRORS, &self.mirrors.by_name);
-        sections.put(MIRRORED_TOPICS, &self.mirrors.topics);
+        if self.feature_level < Level::SAFE_DEFAULTS {
+            let old = mirrored_topic::downgrade_all(&self.mirrors.topics);
+            sections.put(MIRRORED_TOPICS_V1, &old);
+        } else {
+            sections.put(MIRRORED_TOPICS, &self.mirrors.topics);
+        }
         sections.put(BACKUP, &self.backup);
         sections.put(DEFAULT_MIN_ISRS, &self.default_min_isrs);
     }
@@ -89,6 +96,10 @@ impl Sectioned for MetadataImage {
             quotas: sections.take(QUOTAS)?,
             endpoints: sections.take(ENDPOINTS)?,
         };
+        let mut mirrored_topics = mirrored_topic::upgrade_all(&sections.take(MIRRORED_TOPICS_V1)?);
+        if mirrored_topics.is_empty() {
+            mirrored_topics = sections.take(MIRRORED_TOPICS)?;
+        }
         Ok(MetadataImage {
             security,
             default_min_isrs: sections.take(DEFAULT_MIN_ISRS)?,
@@ -97,7 +108,7 @@ impl Sectioned for MetadataImage {
             deleted_topics: sections.take(DELETED_TOPICS)?,
             mirrors: MirrorImage {
                 by_name: sections.take(MIRRORS)?,
-                topics: sections.take(MIRRORED_TOPICS)?,
+                topics: mirrored_topics,
             },
             backup: sections.take(BACKUP)?,
             ..parts.into()

@@ -14,7 +14,7 @@ use control_api::mirror::{
 
 pub(super) const IMAGE: &str = "image-MetadataImage-Mirrors.3";
 pub(super) const ROLLBACK_COMMAND: &str = "meta-command-RollBack.1";
-pub(super) const ROLLBACK_EVENT: &str = "event-RolledBack.1";
+pub(super) const ROLLBACK_EVENT: &str = "event-RolledBack.2";
 const DRAIN: Drain = Drain {
     index: 500,
     ignores_groups: true,
@@ -49,7 +49,7 @@ pub(super) fn mirror() -> Mirror {
     }
 }
 
-fn topic() -> MirroredTopic {
+pub(super) fn topic() -> MirroredTopic {
     MirroredTopic {
         mirror: name(),
         source_id: SOURCE_ID,
@@ -65,6 +65,10 @@ fn topic() -> MirroredTopic {
             },
         )]
         .into(),
+        awaited_cuts: Default::default(),
+        cuts: Default::default(),
+        rewinds: Default::default(),
+        is_frozen: false,
     }
 }
 
@@ -149,7 +153,7 @@ pub(super) fn response() -> Response {
         id: TOPIC,
         name: "orders".to_owned(),
         partitions: 9,
-        record: topic(),
+        record: super::level_11::mirrored_topic::handed_over(),
     }];
     Response::Mirrors(vec![MirrorStatus {
         name: name(),

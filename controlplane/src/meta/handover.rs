@@ -1,7 +1,7 @@
 //! The leader epochs and the records by which a topic changes its owner (feature level 11).
 
 use super::{Change, partition, tiering};
-use control_api::handover::{Reversal, ReversalStep, RewindPoint};
+use control_api::handover::{Reversal, ReversalStep, Rewind, RewindPoint};
 use control_api::ids::{LeaderEpoch, TopicId};
 use control_api::image::MetadataEvent;
 use control_api::message::ControlError;
@@ -13,7 +13,8 @@ pub(super) fn await_cuts(change: &mut Change, topic: TopicId) {
         return;
     };
     for number in 0..partition_count(change, topic) {
-        record.await_cut(number, begin_epoch(change, (topic, number), false));
+        let epoch = begin_epoch(change, (topic, number), false);
+        record.awaited_cuts.insert(number, epoch);
     }
     store(change, topic, record);
 }
@@ -77,7 +78,7 @@ pub(super) fn reverse(
     if known.is_some_and(|it| it.mirror != mirror || it.source_id != reversal.source_id) {
         return refuse("it is the copy of another topic");
     }
-    let is_frozen = known.map(MirroredTopic::is_frozen);
+    let is_frozen = known.map(|it| it.is_frozen);
     let mut record = MirroredTopic {
         mirror: mirror.to_owned(),
         source_id: reversal.source_id,
@@ -86,11 +87,15 @@ pub(super) fn reverse(
         stopped: Default::default(),
         current_as_of_ms: reversal.current_as_of_ms,
         last_epochs: Default::default(),
+        awaited_cuts: Default::default(),
+        cuts: Default::default(),
+        rewinds: Default::default(),
+        is_frozen: false,
     };
     match (&reversal.step, is_frozen) {
         (ReversalStep::Freeze, Some(_)) | (ReversalStep::Rewind(_), Some(false)) => return Ok(()),
         (ReversalStep::Freeze, None) => {
-            record.freeze();
+            record.is_frozen = true;
             record.stopped = (0..count).map(|it| (it, StopReason::Truncated)).collect();
         }
         (ReversalStep::Rewind(points), Some(true)) if points.len() == count as usize => {
@@ -127,7 +132,8 @@ fn rewind(
         point.drops_records = true;
     }
     let epoch = begin_epoch(change, place, point.drops_records);
-    record.set_rewind(place.1, point.offset, epoch);
+    let offset = point.offset;
+    record.rewinds.insert(place.1, Rewind { offset, epoch });
     let last = LastEpoch {
         end: point.offset,
         source_epoch: point.source_epoch,

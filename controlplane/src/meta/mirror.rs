@@ -240,6 +240,10 @@ pub(super) fn add_topic(change: &mut Change, name: &str, new: &NewMirroredTopic)
         stopped: Default::default(),
         current_as_of_ms: new.created_ms,
         last_epochs: Default::default(),
+        awaited_cuts: Default::default(),
+        cuts: Default::default(),
+        rewinds: Default::default(),
+        is_frozen: false,
     });
     change.push(MetadataEvent::MirroredTopicChanged { topic, record });
     Ok(())

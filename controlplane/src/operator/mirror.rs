@@ -255,9 +255,8 @@ impl<'a> Mirrors<'a> {
 
     /// A partition without a leader stores its cut when it has one again.
     async fn wait_for_cuts(&self, name: &str, ids: &[TopicId]) -> Result<MirrorStatus> {
-        let has_cuts = |status: &MirrorStatus| {
-            among(status, ids).all(|it| it.record.awaited_cuts().next().is_none())
-        };
+        let has_cuts =
+            |status: &MirrorStatus| among(status, ids).all(|it| it.record.awaited_cuts.is_empty());
         self.wait(name, CUTS_TIME_MAX, has_cuts).await
     }
 

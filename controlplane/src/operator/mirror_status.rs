@@ -68,7 +68,7 @@ fn stopped(status: &MirrorStatus, is_shown: fn(StopReason) -> bool) -> Vec<Strin
     let mut by_reason: BTreeMap<StopReason, Vec<String>> = BTreeMap::new();
     let mut lines = Vec::new();
     for topic in &status.topics {
-        if topic.record.is_frozen() && !topic.record.is_promoted() {
+        if topic.record.is_frozen && !topic.record.is_promoted() {
             let name = &topic.name;
             lines.push(format!(
                 "the reversal of topic {name} is not finished; repeat `mirror reverse`"

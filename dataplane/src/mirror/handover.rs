@@ -44,7 +44,7 @@ pub(super) async fn report_cuts<I: Io>(source: Rc<Source<I>>) {
                     cuts.extend(find_new_end(&source, key_of((topic, number)), record).await);
                 }
             }
-            for (number, epoch) in record.awaited_cuts() {
+            for (&number, &epoch) in &record.awaited_cuts {
                 is_awaited = true;
                 cuts.extend(find_cut(&source, key_of((topic, number)), record, epoch).await);
             }

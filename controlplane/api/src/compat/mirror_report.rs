@@ -1,6 +1,7 @@
 //! A mirror's report lists its notes, with a prefix, among what it waits for. Its lag in seconds and
 //! in bytes are the lags of two invented topics.
 
+use super::mirrored_topic::MirroredTopicV1;
 use crate::ids::TopicId;
 use crate::mirror::{Mirror, MirrorReport, MirrorStatus, MirroredTopicStatus, Progress};
 use rkyv::{Archive, Deserialize, Serialize};
@@ -35,10 +36,18 @@ struct ProgressV1 {
 struct StatusV1 {
     name: String,
     mirror: Mirror,
-    topics: Vec<MirroredTopicStatus>,
+    topics: Vec<TopicStatusV1>,
     report: Option<ReportV1>,
     report_age_ms: u64,
     progress_age_ms: u64,
+}
+
+#[derive(Archive, Serialize, Deserialize)]
+struct TopicStatusV1 {
+    id: TopicId,
+    name: String,
+    partitions: u32,
+    record: MirroredTopicV1,
 }
 
 impl From<(&String, &MirrorReport)> for NamedReportV1 {
@@ -61,7 +70,7 @@ impl From<&Vec<MirrorStatus>> for MirrorsV1 {
         let old = mirrors.iter().map(|status| StatusV1 {
             name: status.name.clone(),
             mirror: status.mirror.clone(),
-            topics: status.topics.clone(),
+            topics: status.topics.iter().map(TopicStatusV1::from).collect(),
             report: status.report.as_ref().map(ReportV1::from),
             report_age_ms: status.report_age_ms,
             progress_age_ms: status.progress_age_ms,
@@ -75,12 +84,34 @@ impl From<MirrorsV1> for Vec<MirrorStatus> {
         let mirrors = old.into_iter().map(|status| MirrorStatus {
             name: status.name,
             mirror: status.mirror,
-            topics: status.topics,
+            topics: status.topics.into_iter().map(Into::into).collect(),
             report: status.report.map(MirrorReport::from),
             report_age_ms: status.report_age_ms,
             progress_age_ms: status.progress_age_ms,
         });
         mirrors.collect()
+    }
+}
+
+impl From<&MirroredTopicStatus> for TopicStatusV1 {
+    fn from(topic: &MirroredTopicStatus) -> Self {
+        TopicStatusV1 {
+            id: topic.id,
+            name: topic.name.clone(),
+            partitions: topic.partitions,
+            record: (&topic.record).into(),
+        }
+    }
+}
+
+impl From<TopicStatusV1> for MirroredTopicStatus {
+    fn from(old: TopicStatusV1) -> Self {
+        MirroredTopicStatus {
+            id: old.id,
+            name: old.name,
+            partitions: old.partitions,
+            record: old.record.into(),
+        }
     }
 }
 

@@ -9,6 +9,7 @@ pub(crate) mod failures;
 pub mod imports;
 pub(crate) mod log_ends;
 pub(crate) mod mirror_report;
+pub(crate) mod mirrored_topic;
 pub mod owners;
 pub mod reversal;
 pub mod share;

@@ -9,6 +9,7 @@ mod failures;
 mod imports;
 mod log_ends;
 mod mirror_report;
+pub(super) mod mirrored_topic;
 pub(super) mod owners;
 pub(super) mod reversal;
 mod share;

@@ -113,7 +113,7 @@ impl Round {
             else {
                 continue;
             };
-            if record.is_frozen() || record.is_rolled_back() {
+            if record.is_frozen || record.is_rolled_back() {
                 continue;
             }
             let (name, record) = (topic.name.clone(), record.clone());
