@@ -9,7 +9,6 @@ use clap::Args;
 use control_api::calls::Status;
 use control_api::client::ControlClient;
 use control_api::inspection::{Inspected, Inspection, LogLevel};
-use control_api::level::Level;
 use controlplane::operator::Table;
 use kafka_client::Client;
 use process_support::log_levels::{EXPIRY_KEY, ROOT};
@@ -213,11 +212,6 @@ async fn ask_controller(
     address: &str,
     request: &Request,
 ) -> Result<Levels> {
-    let status = client.call_one(address, Status, RESPONSE_TIME_MAX).await?;
-    ensure!(
-        status.levels.contain(Level::INSPECTIONS),
-        "its release cannot change the log level while it runs"
-    );
     let send = async |settings| {
         let inspection = Inspection::LogLevels(settings);
         let Inspected::LogLevels(levels) = client

@@ -3,6 +3,7 @@
 //! A leader change leaves some proposals of unknown fate, so every command may be proposed again: the second time changes
 //! nothing more. A new command comes with a higher feature level and is proposed only once the cluster is at that level.
 
+mod compat;
 mod pruning;
 
 pub use self::pruning::IdPruning;
@@ -217,7 +218,7 @@ formats! {
         174 FenceBrokers(Vec<RegisteredBroker>),
         175 AvoidBrokers(AvoidedBrokers),
     }
-    below 12 write crate::compat::downgrade_meta_command;
+    below 12 write compat::downgrade_meta_command;
 }
 
 impl Command for MetaCommand {
@@ -346,7 +347,7 @@ formats! {
         172 PruneIds(IdPruning),
         173 ChangeGroupsAndOwners { changes: Vec<GroupChange>, owners: Vec<Ownership> },
     }
-    below 12 write crate::compat::downgrade_offsets_command;
+    below 12 write compat::downgrade_offsets_command;
 }
 
 impl OffsetsCommand {

@@ -16,6 +16,7 @@ use crate::testing::TestDirectory;
 use control_api::codec::{self, CodecError, Format};
 use control_api::level::Level;
 use control_api::message::{ControlError, Request, Response};
+use files::{directory, golden};
 use quorum::quorum_changes;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -28,6 +29,7 @@ use values::{
 
 mod backup;
 mod balancing;
+mod files;
 mod level_11;
 mod log_start;
 mod mirror;
@@ -45,19 +47,6 @@ mod storage_health;
 mod tiering;
 mod transactions;
 mod values;
-
-fn directory() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden")
-}
-
-/// Writes a file that is missing, where that was asked for.
-fn golden(name: &str, current: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
-    let path = directory().join(name);
-    if !path.exists() && std::env::var_os("MILLRACE_WRITE_GOLDEN").is_some() {
-        fs::write(&path, current()).unwrap();
-    }
-    fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
-}
 
 /// `samples` has one of each kind, with something in every field.
 fn check<T>(family: &str, samples: Vec<T>, known: &mut BTreeSet<String>)

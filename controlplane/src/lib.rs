@@ -11,7 +11,6 @@ mod balance;
 mod clock;
 mod clock_tracker;
 pub mod command;
-mod compat;
 pub mod config;
 #[cfg(test)]
 mod crash_tests;

@@ -57,11 +57,10 @@ pub fn config_changes(
         let current = find_configs(image, &change.resource)?;
         let table = Table::of(&change.resource);
         for operation in &change.operations {
-            check_level(image.feature_level, operation)?;
-            check_cordon(image.feature_level, &change.resource, operation)?;
+            check_cordon(&change.resource, operation)?;
             check_balancer(image.feature_level, &change.resource, operation)?;
-            tiering::check_backup(image.feature_level, &change.resource, operation)?;
-            check_offsets_topic(image.feature_level, &change.resource, operation)?;
+            tiering::check_backup(&change.resource, operation)?;
+            check_offsets_topic(&change.resource, operation)?;
             share_locks::check(image, &change.resource, operation)?;
             budget.admit_operation(&current, operation)?;
             table.check_operation(operation, &mut list_defaults)?;
@@ -97,33 +96,8 @@ pub(crate) fn backup_change(
     Ok(change)
 }
 
-/// Rejects values that programs of the cluster's feature level would not honor. Controllers that do not know `write.caching.default`
-/// do not know either that replicas may lack records because of it.
-fn check_level(level: Level, operation: &ConfigOperation) -> Result<(), ControlError> {
-    match operation {
-        ConfigOperation::Set(name, _)
-            if name == WRITE_CACHING_DEFAULT && level < Level::GROUP_CONFIGS =>
-        {
-            let needed = Level::GROUP_CONFIGS;
-            let text = format!("{name} needs feature level {needed}");
-            Err(ControlError::InvalidConfig(text))
-        }
-        ConfigOperation::Set(name, _)
-            if name == DELETE_TOPIC_ENABLE && level < Level::DELETION_SWITCH =>
-        {
-            let text = format!("{name} needs feature level {}", Level::DELETION_SWITCH);
-            Err(ControlError::InvalidConfig(text))
-        }
-        ConfigOperation::Set(name, value) | ConfigOperation::Append(name, value) => {
-            compaction::check_policy(level, name, value)
-        }
-        ConfigOperation::Delete(_) | ConfigOperation::Subtract(..) => Ok(()),
-    }
-}
-
 /// The broker that received the request has checked the paths: controllers do not know its log directory.
 fn check_cordon(
-    level: Level,
     resource: &ConfigResource,
     operation: &ConfigOperation,
 ) -> Result<(), ControlError> {
@@ -138,8 +112,6 @@ fn check_cordon(
         return Ok(());
     } else if broker.is_none() {
         format!("{name} cannot be a cluster-wide default: name a broker")
-    } else if !Rules::of(level).cordons {
-        format!("{name} needs feature level {}", Level::SECTIONS)
     } else if log_dirs(value).count() > 1 && log_dirs(value).any(|it| it == ALL_LOG_DIRS) {
         format!("When {name} is set to {ALL_LOG_DIRS}, it must not contain other values")
     } else {
@@ -149,7 +121,6 @@ fn check_cordon(
 }
 
 fn check_offsets_topic(
-    level: Level,
     resource: &ConfigResource,
     operation: &ConfigOperation,
 ) -> Result<(), ControlError> {
@@ -159,9 +130,6 @@ fn check_offsets_topic(
     };
     let text = match broker {
         _ if name != OFFSETS_TOPIC_ENABLE => return Ok(()),
-        _ if level < Level::SHARE_GROUPS => {
-            format!("{name} needs feature level {}", Level::SHARE_GROUPS)
-        }
         Some(_) => format!("{name} cannot be set for a single broker"),
         None => return Ok(()),
     };
@@ -183,7 +151,6 @@ fn check_balancer(
     };
     let text = match (name == BROKER_STATE, broker) {
         _ if !name.starts_with(KEY_PREFIX) => return Ok(()),
-        _ if level < Level::BALANCING => format!("{name} needs feature level {}", Level::BALANCING),
         _ if name == LEADER_RACKS && level < Level::SAFE_DEFAULTS => {
             format!("{name} needs feature level {}", Level::SAFE_DEFAULTS)
         }
@@ -237,7 +204,6 @@ fn settle_topic(
     for (name, value) in &new.configs {
         budget.admit(0, value.len())?;
         Table::Topic.check(name, value)?;
-        compaction::check_policy(image.feature_level, name, value)?;
     }
     check_compaction_lags(&new.configs).map_err(ControlError::InvalidConfig)?;
     tiering::check(image, &BTreeMap::new(), &new.configs)?;
@@ -483,40 +449,6 @@ mod tests {
             ..of_topic(vec![set("nonsense", "1")])
         });
         assert_eq!(answer, Err(ControlError::UnknownTopic));
-    }
-
-    #[test]
-    fn compaction_needs_its_feature_level_on_every_path() {
-        for level in [Level(Level::COMPACTION.0 - 1), Level::COMPACTION] {
-            let mut cluster = Cluster::at(level);
-            let new = NewTopic {
-                configs: [("cleanup.policy".to_owned(), "delete, compact".to_owned())].into(),
-                ..topic("u", 1)
-            };
-            let (_, mut refused) = topics(cluster.state.image(), vec![new]);
-            let mut errors = vec![refused.remove(&0)];
-            for (resource, name) in [
-                (ConfigResource::Topic(TOPIC), "cleanup.policy"),
-                (ConfigResource::Broker(None), "log.cleanup.policy"),
-                (
-                    ConfigResource::Broker(Some(BrokerId(1))),
-                    "log.cleanup.policy",
-                ),
-            ] {
-                let append = ConfigOperation::Append(name.into(), " compact".into());
-                for operation in [append, set(name, "compact")] {
-                    let change = ConfigChange {
-                        resource: resource.clone(),
-                        ..of_topic(vec![operation])
-                    };
-                    errors.push(cluster.alter(change).err());
-                }
-            }
-            for error in errors {
-                assert_eq!(error.is_some(), level < Level::COMPACTION, "{error:?}");
-                assert!(error.is_none_or(|it| it.to_string().contains("features --raise 9")));
-            }
-        }
     }
 
     #[test]

@@ -104,6 +104,7 @@ impl RunningNode {
         tasks.spawn(supervise::expire_offsets(node.clone()));
         tasks.spawn(supervise::prune_ids(node.clone()));
         tasks.spawn(supervise::keep_reserve(node.clone()));
+        tasks.spawn(supervise::raise_outdated_level(node.clone()));
         tasks.spawn(levels::follow(node.clone()));
         tasks.spawn(supervise::take_snapshots(node.clone()));
         tasks.spawn(supervise::report_leaders(node.clone()));

@@ -93,6 +93,16 @@ pub(crate) async fn follow_clock(node: Arc<Node>) {
     }
 }
 
+/// Ends when the cluster is at a level at which brokers serve.
+pub(crate) async fn raise_outdated_level(node: Arc<Node>) {
+    let handlers = Handlers(Arc::clone(&node));
+    while node.meta.shared.read(|state| state.feature_level()) < Level::SERVING_MIN {
+        sleep(FAILURE_PAUSE).await;
+        // A controller that does not lead gets an error. `status` names the processes that block it.
+        let _ = handlers.raise_outdated_level().await;
+    }
+}
+
 /// While this node leads `meta`: gives the cluster its id and fences brokers whose session ended.
 pub(crate) async fn lead_brokers(node: Arc<Node>) {
     let mut server = node.meta.raft.server_metrics();

@@ -21,7 +21,6 @@
 //! the simulator can run it.
 
 pub mod broker;
-mod compat;
 pub mod control;
 mod coordination;
 pub mod groups;

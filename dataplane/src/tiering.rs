@@ -168,9 +168,7 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
 
 /// For `status`. If the report is lost, the next failure is reported.
 async fn report_failure<I: Io>(shard: &Shard<I>) {
-    if let Some(error) = shard.partitions.remote.store.take_failure()
-        && shard.image().feature_level >= Level::TIERING
-    {
+    if let Some(error) = shard.partitions.remote.store.take_failure() {
         let (broker, text) = (shard.broker, format!("{}: {error}", error.cause.name()));
         let kind = FailureKind::ObjectStore;
         let report = ReportFailure { broker, kind, text };

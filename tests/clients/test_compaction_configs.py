@@ -109,20 +109,3 @@ def test_the_command_line_reads_tombstones_gaps_and_an_emptied_end(bootstrap, to
     assert (partition["start_offset"], partition["end_offset"]) == (0, 7)
     assert records(topic, "--group", topic) == live
     assert result("group", "describe", topic)["total_lag"] == 0
-
-
-def test_compaction_is_rejected_until_the_feature_level_is_raised(tmp_path, monkeypatch):
-    unpack("95020d4", tmp_path)
-    with ReleaseCluster(current_programs(), tmp_path) as cluster:
-        cluster.start_all()
-        monkeypatch.setenv("MILLRACE_BOOTSTRAP", cluster.bootstrap)
-        changes = [["topic", "create", "table", *COMPACT], ["topic", "alter", "segments", "--set", "cleanup.policy=compact,delete"]]
-        default = ["controller", "configs", "set", "log.cleanup.policy=compact"]
-        for change in changes:
-            assert "features --raise 9" in error(*change)
-        assert "features --raise 9" in cluster.run(*default).stderr
-
-        cluster.ask("features", "--raise", 9)
-        for change in changes:
-            output(*change)
-        assert cluster.run(*default).returncode == 0

@@ -71,6 +71,16 @@ def test_the_data_of_a_release_opens_and_survives_raising_the_level(release, tmp
         assert "ahead of the controllers" not in (tmp_path / f"broker-{number}.log").read_text()
 
 
+def wait_blocked_by(cluster, process):
+    """Until `status` names this process alone as the reason why the level is not raised."""
+
+    def is_named():
+        lines = cluster.run("controller", "status").stdout.splitlines()
+        return any("outdated: " in line and line.endswith(f"or remove: {process}") for line in lines)
+
+    wait_until(is_named, f"status to name {process}", every=0.2)
+
+
 @pytest.mark.parametrize("late", range(1, CONTROLLERS + 1))
 def test_any_majority_may_migrate_first(late, tmp_path):
     """The entry that only the old leader has is truncated if that controller comes late."""
@@ -78,23 +88,37 @@ def test_any_majority_may_migrate_first(late, tmp_path):
     with ReleaseCluster(current_programs(), tmp_path) as cluster:
         for number in {*range(1, CONTROLLERS + 1)} - {late}:
             cluster.start("controller", number)
-        cluster.start("broker", 1)
-        wait_until(lambda: cluster.is_ready("broker", 1), "broker 1")
+        for number in range(1, BROKERS + 1):
+            cluster.start("broker", number)
+        wait_blocked_by(cluster, f"controller {cluster.controller_addresses()[late - 1]}")
         cluster.start_all()
         wait_healthy(cluster)
         assert contents(cluster) == expected
 
 
-def test_a_retired_broker_can_be_removed_after_the_migration(tmp_path):
-    unpack(MIGRATED, tmp_path)
+@pytest.mark.parametrize("release", [MIGRATED, "95020d4", "bb3ee3d", "d2308648"])
+def test_a_missing_broker_blocks_the_upgrade_until_it_is_removed(release, tmp_path):
+    unpack(release, tmp_path)
+    broker = tmp_path / "broker-1"
     with ReleaseCluster(current_programs(), tmp_path) as cluster:
         for member in [("controller", 1), ("controller", 2), ("controller", 3), ("broker", 1)]:
             cluster.start(*member)
-        wait_until(lambda: all(cluster.is_ready(*member) for member in cluster.processes), "the cluster without broker 2")
-        assert "broker 2 supports" in cluster.run("controller", "features", "--raise", 3).stderr
-        for command in [("features", "--raise", 2), ("brokers", "remove", 2), ("features", "--raise", 3)]:
-            done = cluster.run("controller", *command)
-            assert done.returncode == 0, done
+        wait_blocked_by(cluster, "broker 2")
+        before = files(broker / "topics"), (broker / "metadata.image").read_bytes()
+        refusal = cluster.run("controller", "configs", "set", "log.cleanup.policy=compact")
+        assert "finish its upgrade first" in refusal.stderr
+        wait_until(lambda: "stays fenced" in (tmp_path / "broker-1.log").read_text(), "the error in the log")
+        assert not cluster.is_ready("broker", 1)
+        cluster.stop("broker", 1)
+        assert (files(broker / "topics"), (broker / "metadata.image").read_bytes()) == before
+
+        cluster.start("broker", 1)
+        if release == MIGRATED:
+            # Its level has no command to remove a broker.
+            cluster.ask("features", "--raise", 2)
+        wait_until(lambda: cluster.run("controller", "brokers", "remove", 2).returncode == 0, "the removal", every=0.2)
+        wait_until(lambda: cluster.is_ready("broker", 1), "broker 1")
+        assert {it["finalized"] for it in cluster.ask("features")} == {11}
 
 
 @pytest.fixture

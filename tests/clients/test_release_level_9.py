@@ -3,7 +3,10 @@
 bb3ee3d wrote the archive, and all its processes were killed. It has no shared memory, so some records are only in the journals.
 """
 
+import shutil
 import signal
+
+import pytest
 
 from cluster import wait_until
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
@@ -50,8 +53,13 @@ def check(cluster, expected):
     assert "2 users, 12 ACLs, 6 entities with quotas" in cluster.run("controller", "status").stdout
 
 
-def test_the_data_opens_and_survives_raising_the_level(tmp_path, monkeypatch):
+@pytest.mark.parametrize("damaged", [None, 1, 2, 3])
+def test_the_data_opens_and_survives_raising_the_level(damaged, tmp_path, monkeypatch):
+    """The first election has no epoch chain, and must not pick a broker that has lost a replica."""
     expected = unpack("bb3ee3d-level-9", tmp_path)
+    if damaged:
+        (replica,) = tmp_path.glob(f"broker-{damaged}/topics/replicated-table-*/0")
+        shutil.rmtree(replica)
     # The archive has ACLs, and its brokers ignored them.
     monkeypatch.setenv("MILLRACE_AUTHORIZER_CLASS_NAME", "none")
     (tmp_path / "controller").rename(tmp_path / "controller-1")

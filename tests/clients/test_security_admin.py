@@ -121,15 +121,3 @@ def test_twenty_thousand_acls_are_listed_and_filtered(admin):
     assert (result["error_code"], len(result["matching_acls"])) == (0, ITEMS_MAX)
     (resource,) = admin.call("DescribeAcls", 3, **applying)["resources"]
     assert [entry["principal"] for entry in resource["acls"]] == ["User:user-8"]
-
-
-def test_changes_are_unsupported_at_the_feature_level_of_an_earlier_release(tmp_path):
-    unpack("95020d4", tmp_path)
-    with ReleaseCluster(current_programs(), tmp_path) as cluster:
-        cluster.start_all()
-        wait_healthy(cluster)
-        with Client(cluster.port) as client:
-            assert codes(client.call("AlterClientQuotas", 1, entries=[quota("alice")])["entries"]) == {UNSUPPORTED_VERSION}
-            upsertion = scram_upsertion("alice", "password", "SCRAM-SHA-256")
-            assert codes(client.call("AlterUserScramCredentials", 0, upsertions=[upsertion])["results"]) == {UNSUPPORTED_VERSION}
-            assert client.call("DescribeClientQuotas", 1)["entries"] == []

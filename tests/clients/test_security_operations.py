@@ -57,27 +57,3 @@ def test_group_commands_say_why_they_are_refused_without_a_login(protocol, reaso
     with SecureCluster({"ONLY": protocol}, authorizer=True) as cluster:
         for command in ("describe", "delete"):
             assert reason in error("group", command, "workers", "-b", cluster.bootstrap)
-
-
-def test_a_broker_whose_listeners_need_a_higher_level_stays_fenced_until_it_is_raised(tmp_path, monkeypatch):
-    unpack("95020d4", tmp_path)
-    secret = write_private(tmp_path / "secret", b"s" * 32)
-    for variable in ("MILLRACE_SECRET_FILE", "MILLRACE_CONTROLLER_SECRET_FILE"):
-        monkeypatch.setenv(variable, str(secret))
-    with ReleaseCluster(current_programs(), tmp_path) as cluster:
-        listener = f"INTERNAL://127.0.0.1:{cluster.port + 1}"
-        cluster.start_all()
-        wait_healthy(cluster)
-        cluster.stop("broker", 2)
-        cluster.start("broker", 2, f"--listeners={listener}", "--listener-security-protocol-map=INTERNAL:PLAINTEXT")
-        wait_until(lambda: "stays fenced" in (tmp_path / "broker-2.log").read_text(), "the error in the log")
-        # The first broker restarts later, so the second has had the time to be unfenced when that one is.
-        cluster.stop("broker", 1)
-        cluster.start("broker", 1)
-        wait_until(lambda: cluster.is_ready("broker", 1), "the first broker")
-        assert not cluster.is_ready("broker", 2)
-        assert [it["state"] for it in cluster.ask("brokers")] == ["live", "fenced"]
-
-        cluster.ask("features", "--raise", 9)
-        wait_until(lambda: cluster.is_ready("broker", 2), "the second broker")
-        assert cluster.ask("brokers")[1]["listeners"] == [listener]

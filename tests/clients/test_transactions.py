@@ -183,23 +183,3 @@ def test_an_open_transaction_outlives_every_process(cluster, topic):
     assert read(cluster, topic) == [[]] * PARTITIONS
     producer.commit_transaction(SECONDS)
     wait_for_values(cluster, topic, b"kept")
-
-
-def test_raising_the_feature_level_enables_transactions(tmp_path, topic):
-    unpack("95020d4", tmp_path)
-    with ReleaseCluster(current_programs(), tmp_path) as cluster:
-        cluster.start_all()
-        wait_healthy(cluster)
-        create(cluster, topic)
-        with pytest.raises(KafkaException, match="Transactions are not available on this cluster"):
-            producer_of(cluster, topic)
-        cluster.ask("features", "--raise", 9)
-
-        def try_to_start():
-            with contextlib.suppress(KafkaException):
-                return [producer_of(cluster, topic)]
-
-        (producer,) = wait_until(try_to_start, "the brokers to learn of the level")
-        write(producer, topic, b"committed")
-        producer.commit_transaction(SECONDS)
-        wait_for_values(cluster, topic, b"committed")

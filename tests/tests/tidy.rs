@@ -152,6 +152,64 @@ fn applying_commands_asks_no_limits_and_no_tables() {
 }
 
 #[test]
+fn only_codecs_and_apply_know_the_old_forms() {
+    let allowed = [
+        "controlplane/api/src/calls/",
+        "controlplane/api/src/digest.rs",
+        "controlplane/api/src/image.rs",
+        "controlplane/api/src/message.rs",
+        "controlplane/api/src/stored_image.rs",
+        "controlplane/src/command.rs",
+        "controlplane/src/golden_tests",
+        "controlplane/src/meta/",
+        "controlplane/src/offsets/",
+        "dataplane/src/messages/",
+    ];
+    let mut faults = Vec::new();
+    for file in rust_files() {
+        let is_allowed = allowed.iter().any(|start| file.path.starts_with(start));
+        if !is_allowed && !file.path.contains("/compat") {
+            faults.extend(file.lines_where(|line| line.contains(concat!("compat", "::"))));
+        }
+    }
+    report("these lines use a compat module", faults);
+}
+
+/// Brokers serve from `Level::SERVING_MIN` on, so they and the commands need no older level.
+#[test]
+fn brokers_and_commands_ask_for_no_outdated_feature_level() {
+    let levels = fs::read_to_string(root().join("controlplane/api/src/level.rs")).unwrap();
+    let definitions = levels.lines().filter_map(|line| {
+        let line = line.trim().strip_prefix("pub const ")?;
+        let (name, number) = line.strip_suffix(");")?.split_once(": Level = Level(")?;
+        Some((name, number.parse::<u16>().ok()?))
+    });
+    let is_old = |(name, number): &(&str, u16)| (2..=11).contains(number) && *name != "SERVING_MIN";
+    let old = definitions.filter(is_old);
+    let old = Vec::from_iter(old.map(|(name, _)| format!("Level::{name}")));
+    assert!(old.iter().any(|it| it.ends_with("::JOURNAL")), "{old:?}");
+    let judged = ["dataplane", "cli/src", "controlplane/src/operator"];
+    let mut faults = Vec::new();
+    for file in rust_files() {
+        if judged.iter().any(|folder| file.is_in(folder)) {
+            faults.extend(file.lines_where(|line| old.iter().any(|name| has_word(line, name))));
+        }
+    }
+    report("these lines name an outdated feature level", faults);
+}
+
+/// The crates promise no interface, so what is unused is deleted.
+#[test]
+fn nothing_is_deprecated_or_hidden() {
+    let marks = [concat!("#[", "deprecated"), concat!("doc(", "hidden)")];
+    let mut faults = Vec::new();
+    for file in rust_files() {
+        faults.extend(file.lines_where(|line| marks.iter().any(|mark| line.contains(mark))));
+    }
+    report("these items are kept for old programs", faults);
+}
+
+#[test]
 fn unsafe_stands_in_the_ring_alone() {
     let mut faults = Vec::new();
     for file in rust_files() {

@@ -87,7 +87,6 @@ pub(super) async fn reverse(
     options: ReverseOptions<'_>,
     confirm: impl FnOnce(&str) -> Result<()>,
 ) -> Result<Answer> {
-    mirrors.require_handovers()?;
     let name = options.mirror;
     let selection = Selection::new(&clusters.source.filter)?;
     let pairs = clusters

@@ -351,7 +351,7 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("Time without a transaction after which a transactional id is removed."),
     int("transactional.id.idle.max.bytes", "67108864", 1 << 20, None)
         .at_most(192 << 20)
-        .documented("Limit on the cluster's idle transactional ids in the coordinators' memory. From feature level 11 on they keep a quarter of it, and the controllers keep the rest in a compact form. An id counts 256 bytes plus its length."),
+        .documented("Limit on the cluster's idle transactional ids in the coordinators' memory. They keep a quarter of it, and the controllers keep the rest in a compact form. An id counts 256 bytes plus its length."),
     boolean("unclean.leader.election.enable", "false", None)
         .documented("Default for the topic config of the same name. A per-broker value decides whether that broker may win an unclean election."),
     boolean(WRITE_CACHING_DEFAULT, "false", None)

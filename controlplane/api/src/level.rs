@@ -33,6 +33,8 @@ impl Level {
     pub const FIRST: Level = Level(1);
     /// The newest that this program knows. `docs/internals/formats.md` lists what each level adds.
     pub const NEWEST: Level = Level(12);
+    /// The oldest at which brokers serve. The controllers raise a cluster to it by themselves.
+    pub const SERVING_MIN: Level = Level(11);
     /// From here on brokers say which disk they have and what has failed on it, and replicas may be eligible that are not in sync.
     pub const DISKS: Level = Level(4);
     /// From here on a group's coordinator claims it before it acts, and the next one goes on with its members.
@@ -102,6 +104,11 @@ impl Level {
     pub const SAFE_DEFAULTS: Level = Level(12);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);
+
+    /// Whether a cluster is formed, and must be raised before its brokers serve.
+    pub fn is_outdated(self) -> bool {
+        (Level::FIRST..Level::SERVING_MIN).contains(&self)
+    }
 }
 
 impl fmt::Display for Level {

@@ -3,7 +3,8 @@
 use super::values::TOPIC;
 use crate::command::{MetaCommand, OffsetsCommand};
 use control_api::groups::PartitionOffset;
-use control_api::ids::TopicId;
+use control_api::handover::Rewind;
+use control_api::ids::{LeaderEpoch, TopicId};
 use control_api::image::MetadataEvent;
 use control_api::message::{NewTopic, Request, Response};
 use control_api::mirror::{
@@ -76,6 +77,24 @@ fn change() -> MirrorChange {
     MirrorChange::Promote {
         drain: DRAIN,
         topics: vec![(TOPIC, 900)],
+    }
+}
+
+pub(super) fn handed_over() -> MirroredTopic {
+    let cut = LastEpoch {
+        end: 80,
+        source_epoch: 5,
+    };
+    let rewind = Rewind {
+        offset: 20,
+        epoch: LeaderEpoch(2),
+    };
+    MirroredTopic {
+        awaited_cuts: [(0, LeaderEpoch(6))].into(),
+        cuts: [(1, cut)].into(),
+        rewinds: [(0, rewind), (1, rewind)].into(),
+        is_frozen: true,
+        ..topic()
     }
 }
 
@@ -153,7 +172,7 @@ pub(super) fn response() -> Response {
         id: TOPIC,
         name: "orders".to_owned(),
         partitions: 9,
-        record: super::level_11::mirrored_topic::handed_over(),
+        record: handed_over(),
     }];
     Response::Mirrors(vec![MirrorStatus {
         name: name(),

@@ -66,7 +66,7 @@ fn the_report_of_a_full_disk_is_still_read() {
     health.conditions[0].1.disk_full = true;
     let response = Response::ReplicaHealth(vec![health]);
     let bytes = control_api::codec::encode_at(Level::RESOURCE_LIMITS, &response);
-    let stored = super::golden(DISK_FULL, || bytes.clone());
+    let stored = super::files::golden(DISK_FULL, || bytes.clone());
     assert_eq!(stored, bytes);
     assert_eq!(control_api::codec::decode(&stored), Ok(response));
 }

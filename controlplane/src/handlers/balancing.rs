@@ -49,7 +49,7 @@ impl<B: Backend> Handlers<B> {
             });
         })?;
         let (index, now) = (self.0.meta_applied_index(), self.0.now());
-        if self.0.meta(MetaState::feature_level) < Level::BALANCING
+        if self.0.meta(MetaState::feature_level) < Level::SERVING_MIN
             || !self.monitor(term, |it| it.is_due(index, now))
         {
             return Ok(());
@@ -74,9 +74,7 @@ impl<B: Backend> Handlers<B> {
                 self.report_move(&state, wanted, result);
             }
         }
-        if state.feature_level() >= Level::PARTIAL_FAILURES
-            && round.avoided != *state.avoided_brokers()
-        {
+        if round.avoided != *state.avoided_brokers() {
             let bad_or_full = Vec::from_iter(round.avoided.unfit.iter().map(|id| id.0));
             let loaded = Vec::from_iter(round.avoided.loaded.iter().map(|id| id.0));
             let command = MetaCommand::AvoidBrokers(round.avoided);

@@ -9,7 +9,7 @@ use control_api::calls::{
     Outcome, RaiseFeatureLevel, Status, WatchMetadata,
 };
 use control_api::image::MetadataImage;
-use control_api::level::Levels;
+use control_api::level::{Level, Levels};
 use control_api::map::Map;
 use control_api::message::{ControlError, NodeStatus};
 use control_api::security::SecurityImage;
@@ -93,6 +93,44 @@ impl<B: Backend> Handler<ChangeQuorum> for Handlers<B> {
     async fn handle(&self, call: ChangeQuorum) -> Outcome<ChangeQuorum> {
         let group = call.group.try_into()?;
         self.0.change_quorum(group, call.change).await
+    }
+}
+
+impl<B: Backend> Handlers<B> {
+    /// Below that level, brokers of earlier releases may run, which would ignore or misread newer
+    /// configs, users and ACLs.
+    pub(super) fn require_serving_level(&self) -> Result<(), ControlError> {
+        self.0.require_leader(RaftGroup::Meta)?;
+        let level = self.0.meta(MetaState::feature_level);
+        if level >= Level::SERVING_MIN {
+            Ok(())
+        } else if level.is_outdated() {
+            Err(ControlError::UnsupportedLevel(format!(
+                "the cluster is at feature level {level}; finish its upgrade first: see `millrace status`"
+            )))
+        } else {
+            // The cluster is being formed, and the client retries.
+            Err(ControlError::Unavailable)
+        }
+    }
+
+    /// Raises an outdated level to the oldest one at which brokers serve, once every process
+    /// supports that. To be called often.
+    pub async fn raise_outdated_level(&self) -> Result<(), ControlError> {
+        let level = Level::SERVING_MIN;
+        // A raise that is refused when it is applied would still be in the Raft log.
+        let is_due = self.0.meta(|state| {
+            let mut brokers = state.image().brokers.values();
+            state.feature_level().is_outdated() && brokers.all(|it| it.levels.contain(level))
+        });
+        if !is_due {
+            return Ok(());
+        }
+        let raise = RaiseFeatureLevel {
+            level,
+            validate_only: false,
+        };
+        self.handle(raise).await
     }
 }
 

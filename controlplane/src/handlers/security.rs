@@ -110,7 +110,7 @@ impl Item for QuotaChange {
 /// Existing ACLs are not proposed again, so a large request that timed out makes progress each time it is repeated.
 impl<B: Backend> Handler<CreateAcls> for Handlers<B> {
     async fn handle(&self, CreateAcls(acls): CreateAcls) -> Outcome<CreateAcls> {
-        require_level(&self.0)?;
+        self.require_serving_level()?;
         let security = self.read_meta(|it| it.image().security.clone()).await?;
         if security.acls.is_empty() {
             self.check_authorizers()?;
@@ -153,7 +153,7 @@ fn needs_any(image: &MetadataImage, brokers: &[BrokerId]) -> bool {
 
 impl<B: Backend> Handler<DeleteAcls> for Handlers<B> {
     async fn handle(&self, DeleteAcls(filters): DeleteAcls) -> Outcome<DeleteAcls> {
-        require_level(&self.0)?;
+        self.require_serving_level()?;
         let command = MetaCommand::DeleteAcls(filters);
         let results: Vec<Result<Vec<Acl>, ControlError>> = self.change_meta(command).await?;
         log_changes("ACL deleted", results.iter().flatten().flatten(), |acl| acl);
@@ -163,21 +163,21 @@ impl<B: Backend> Handler<DeleteAcls> for Handlers<B> {
 
 impl<B: Backend> Handler<AlterUsers> for Handlers<B> {
     async fn handle(&self, AlterUsers(changes): AlterUsers) -> Outcome<AlterUsers> {
-        require_level(&self.0)?;
+        self.require_serving_level()?;
         propose_items(self, changes, |_| false, false).await
     }
 }
 
 impl<B: Backend> Handler<AlterQuotas> for Handlers<B> {
     async fn handle(&self, call: AlterQuotas) -> Outcome<AlterQuotas> {
-        require_level(&self.0)?;
+        self.require_serving_level()?;
         propose_items(self, call.changes, |_| false, call.validate_only).await
     }
 }
 
 impl<B: Backend> Handler<SetEndpoints> for Handlers<B> {
     async fn handle(&self, call: SetEndpoints) -> Outcome<SetEndpoints> {
-        require_level(&self.0)?;
+        self.require_serving_level()?;
         let SetEndpoints { broker, endpoints } = call;
         check_endpoints(&endpoints).map_err(ControlError::InvalidRequest)?;
         self.change_meta(MetaCommand::SetEndpoints { broker, endpoints })
@@ -188,21 +188,11 @@ impl<B: Backend> Handler<SetEndpoints> for Handlers<B> {
 impl<B: Backend> Handler<DescribeSecurity> for Handlers<B> {
     async fn handle(&self, call: DescribeSecurity) -> Outcome<DescribeSecurity> {
         if call.linearizable {
-            require_level(&self.0)?;
+            self.require_serving_level()?;
             self.0.read_barrier(RaftGroup::Meta).await?;
         }
         let security = self.0.meta(|it| it.image().security.clone());
         self.0.run_blocking(move || security.summary()).await
-    }
-}
-
-fn require_level(backend: &impl Backend) -> Result<(), ControlError> {
-    backend.require_leader(RaftGroup::Meta)?;
-    match backend.meta(MetaState::feature_level) {
-        // The cluster is being formed, and the client retries.
-        Level(0) => Err(ControlError::Unavailable),
-        level if level < Level::SECURITY => Err(ControlError::UnsupportedVersion),
-        _ => Ok(()),
     }
 }
 

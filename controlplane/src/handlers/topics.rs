@@ -12,7 +12,7 @@ use tracing::{info, warn};
 
 impl<B: Backend> Handler<CreateTopics> for Handlers<B> {
     async fn handle(&self, call: CreateTopics) -> Outcome<CreateTopics> {
-        self.0.require_leader(RaftGroup::Meta)?;
+        self.require_serving_level()?;
         let (topics, refused) = (self.0).meta(|state| proposal::topics(state.image(), call.topics));
         let (topics, in_use) = self.0.meta(|state| {
             let check = |new: NewTopic| self.check_name_reuse(state, &new.name).map(|()| new);
@@ -77,7 +77,7 @@ impl<B: Backend> Handler<CreatePartitions> for Handlers<B> {
 
 impl<B: Backend> Handler<AlterConfigs> for Handlers<B> {
     async fn handle(&self, call: AlterConfigs) -> Outcome<AlterConfigs> {
-        self.0.require_leader(RaftGroup::Meta)?;
+        self.require_serving_level()?;
         let (changes, list_defaults, refused) =
             (self.0).meta(|state| proposal::config_changes(state.image(), call.changes));
         let mut results = Vec::new();

@@ -16,7 +16,6 @@ use control_api::client::ControlClient;
 use control_api::cordon::is_cordoned;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
-use control_api::level::Level;
 use control_api::message::ConfigOperation;
 use process_support::printable::Printable;
 use serde_json::{Value, json};
@@ -31,9 +30,6 @@ pub(super) struct Summary {
 }
 
 pub(super) async fn summary(client: &ControlClient, image: &MetadataImage) -> Summary {
-    if image.feature_level < Level::BALANCING {
-        return Summary::default();
-    }
     let Ok(status) = client.call(DescribeBalancer, TIME_MAX).await else {
         return Summary {
             text: "balancer: the active controller did not report its state\n".to_owned(),
@@ -61,7 +57,7 @@ pub(super) async fn summary(client: &ControlClient, image: &MetadataImage) -> Su
 
 /// It is healthy unless a move is blocked.
 pub async fn balancer_status(client: &ControlClient, form: Form) -> anyhow::Result<Answer> {
-    let image = balanced_image(client).await?;
+    let image = metadata(client).await?;
     let status = client.call(DescribeBalancer, ASK_TIME_MAX).await;
     let status = status.context("cannot fetch the balancer's status")?;
     let mut blocked = Table::new(&["topic", "partition", "broker", "reason"]);
@@ -111,7 +107,6 @@ pub async fn balancer_status(client: &ControlClient, form: Form) -> anyhow::Resu
 }
 
 pub async fn set_balancer_mode(client: &ControlClient, mode: Mode) -> anyhow::Result<()> {
-    balanced_image(client).await?;
     set_configs(client, &[(MODE.to_owned(), mode.name().to_owned())]).await
 }
 
@@ -120,7 +115,7 @@ pub async fn set_maintenance(
     broker: BrokerId,
     is_on: bool,
 ) -> anyhow::Result<()> {
-    let image = balanced_image(client).await?;
+    let image = metadata(client).await?;
     ensure!(
         BrokerState::of(&image, broker) != BrokerState::Decommission,
         "broker {broker} is being decommissioned; `brokers uncordon {broker}` cancels that"
@@ -140,7 +135,7 @@ pub async fn set_manual_topics(
     names: &[String],
     is_manual: bool,
 ) -> anyhow::Result<()> {
-    let image = balanced_image(client).await?;
+    let image = metadata(client).await?;
     let find = |name: &String| {
         let topic = image.topic(name);
         topic.with_context(|| format!("topic {name} does not exist"))
@@ -151,15 +146,6 @@ pub async fn set_manual_topics(
         (changed.await).with_context(|| format!("cannot change topic {}", record.name))?;
     }
     Ok(())
-}
-
-async fn balanced_image(client: &ControlClient) -> anyhow::Result<MetadataImage> {
-    let (image, needed) = (metadata(client).await?, Level::BALANCING);
-    ensure!(
-        image.feature_level >= needed,
-        "the balancer needs feature level {needed}; finish the upgrade with `features --raise {needed}`"
-    );
-    Ok(image)
 }
 
 /// Each obstacle with some of its partitions.

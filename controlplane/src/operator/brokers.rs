@@ -98,10 +98,7 @@ pub async fn remove_broker(client: &ControlClient, id: BrokerId) -> anyhow::Resu
     }
     let others = held().count() - alone;
     if others > 0 {
-        text += &match status.feature_level >= Level::BALANCING {
-            true => format!("; the balancer replaces {others} of its replicas: see `balancer`"),
-            false => format!("; {others} partitions stay under-replicated: see `topics reassign`"),
-        };
+        text += &format!("; the balancer replaces {others} of its replicas: see `balancer`");
     }
     Ok(text + "\n")
 }

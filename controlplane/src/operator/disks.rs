@@ -3,7 +3,6 @@
 use super::answers::{Answers, TIME_MAX};
 use control_api::client::ControlClient;
 use control_api::inspection::{Inspected, Inspection};
-use control_api::level::Level;
 use futures::future::join_all;
 
 #[derive(Default)]
@@ -14,8 +13,7 @@ pub(super) struct DiskFindings {
 
 pub(super) async fn find(client: &ControlClient, answers: &Answers) -> DiskFindings {
     let asking = answers.iter().map(async |(address, answer)| {
-        let status = answer.as_ref().ok();
-        let status = status.filter(|it| it.levels.contain(Level::INSPECTIONS))?;
+        let status = answer.as_ref().ok()?;
         match client.inspect(address, Inspection::Disk, TIME_MAX).await {
             Ok(Inspected::Disk(disk)) => Some((status.node, disk)),
             _ => None,

@@ -4,14 +4,10 @@ use super::answers::TIME_MAX;
 use control_api::calls::DescribeFailures;
 use control_api::client::ControlClient;
 use control_api::image::MetadataImage;
-use control_api::level::Level;
 use process_support::printable::Printable;
 
 /// `status` reports elsewhere that the controllers have no leader.
-pub(super) async fn warnings(client: &ControlClient, image: &MetadataImage) -> Vec<String> {
-    if image.feature_level < Level::TIERING {
-        return Vec::new();
-    }
+pub(super) async fn warnings(client: &ControlClient) -> Vec<String> {
     let failures = client.call(DescribeFailures, TIME_MAX).await;
     let warning =
         |(subject, text): (String, String)| format!("{} {}", Printable(&subject), Printable(&text));

@@ -6,6 +6,7 @@ use anyhow::Context;
 use control_api::calls::RaiseFeatureLevel;
 use control_api::client::ControlClient;
 use control_api::level::{FEATURE_NAME, Level};
+use control_api::message::NodeStatus;
 use serde_json::json;
 
 /// Asking every controller takes its time.
@@ -18,6 +19,34 @@ pub(super) async fn raise(client: &ControlClient, level: Level) -> anyhow::Resul
     };
     let raised = client.call(request, TRIES_PER_RAISE * TIME_MAX).await;
     raised.context("cannot raise the feature level")
+}
+
+/// For `status`: the processes that keep the cluster at a level at which brokers do not serve.
+pub(super) fn outdated_level(answers: &Answers, newest: &NodeStatus) -> Option<String> {
+    let level = newest.feature_level;
+    let needed = Level::SERVING_MIN;
+    if !level.is_outdated() {
+        return None;
+    }
+    let mut awaited = Vec::new();
+    for (address, answer) in answers {
+        match answer {
+            Ok(node) if node.levels.contain(needed) => {}
+            Ok(node) => awaited.push(format!("controller {}", node.node)),
+            Err(_) => awaited.push(format!("controller {address}")),
+        }
+    }
+    let brokers = newest.image.brokers.values();
+    let brokers = brokers.filter(|it| !it.levels.contain(needed));
+    awaited.extend(brokers.map(|it| format!("broker {}", it.id)));
+    let step = if awaited.is_empty() {
+        format!("run `millrace features --raise {needed}` if this lasts")
+    } else {
+        format!("upgrade and start, or remove: {}", awaited.join(", "))
+    };
+    Some(format!(
+        "outdated: the cluster is at feature level {level}, and brokers of this release serve from level {needed} on; {step}"
+    ))
 }
 
 /// One row for each program.

@@ -9,7 +9,6 @@ use control_api::calls::{ChangeMirror, DescribeMirrors, ImportOffsets, ReverseTo
 use control_api::client::{ClientError, ControlClient};
 use control_api::handover::Reversal;
 use control_api::ids::TopicId;
-use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::mirror::{
     ImportedOffsets, MirrorChange, MirrorDefinition, MirrorState, MirrorStatus, MirroredTopicStatus,
@@ -27,33 +26,11 @@ const CUTS_TIME_MAX: Duration = Duration::from_secs(15);
 pub struct Mirrors<'a> {
     client: &'a ControlClient,
     form: Form,
-    level: Level,
 }
 
 impl<'a> Mirrors<'a> {
-    pub async fn new(client: &'a ControlClient, form: Form) -> Result<Self> {
-        let level = metadata(client).await?.feature_level;
-        ensure!(
-            level >= Level::MIRRORS,
-            "mirrors need feature level {}, and the cluster is at {level}; see `millrace features`",
-            Level::MIRRORS
-        );
-        Ok(Mirrors {
-            client,
-            form,
-            level,
-        })
-    }
-
-    /// Fails below the feature level that `alter` and `reverse` need.
-    pub fn require_handovers(&self) -> Result<()> {
-        ensure!(
-            self.level >= Level::HANDOVERS,
-            "this needs feature level {}, and the cluster is at {}; see `millrace features`",
-            Level::HANDOVERS,
-            self.level
-        );
-        Ok(())
+    pub fn new(client: &'a ControlClient, form: Form) -> Self {
+        Mirrors { client, form }
     }
 
     /// The copies stay. A filter only decides which topics are added. A source that the brokers
@@ -63,7 +40,6 @@ impl<'a> Mirrors<'a> {
         name: &str,
         edit: impl FnOnce(&mut MirrorDefinition) -> Result<()>,
     ) -> Result<Answer> {
-        self.require_handovers()?;
         let old = self.find(name).await?.mirror.definition;
         let mut new = old.clone();
         edit(&mut new)?;
@@ -199,11 +175,7 @@ impl<'a> Mirrors<'a> {
         let ids = Vec::from_iter(
             choose(&self.find(name).await?, topics)?
                 .iter()
-                .filter(|it| {
-                    !topics.is_empty()
-                        || self.level < Level::HANDOVERS
-                        || !it.record.is_deleted_at_source()
-                })
+                .filter(|it| !topics.is_empty() || !it.record.is_deleted_at_source())
                 .map(|it| it.id),
         );
         ensure!(

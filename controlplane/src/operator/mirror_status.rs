@@ -8,7 +8,6 @@ use control_api::client::ControlClient;
 use control_api::handover::Handover;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
-use control_api::level::Level;
 use control_api::mirror::{MirrorState, MirrorStatus, MirroredTopicStatus, StopReason};
 use process_support::printable::Printable;
 use serde_json::{Value, json};
@@ -24,27 +23,25 @@ pub(super) struct Findings {
 }
 
 /// `status` reports elsewhere that the controllers have no leader.
-pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findings {
+pub(super) async fn find(client: &ControlClient) -> Findings {
     let mut findings = Findings::default();
-    if image.feature_level >= Level::MIRRORS {
-        for status in client
-            .call(DescribeMirrors, TIME_MAX)
-            .await
-            .unwrap_or_default()
-        {
-            let named = |text: String| format!("mirror {}: {}", status.name, Printable(&text));
-            // A deletion at the source is routine, and says nothing about this cluster.
-            let stopped = stopped(&status, |reason| reason != StopReason::Deleted);
-            findings.problems.extend(stopped.into_iter().map(named));
-            if status.mirror.is_paused && status.topics.iter().any(|it| !it.record.is_promoted()) {
-                findings
-                    .warnings
-                    .push(named("paused, so its copies fall behind".to_owned()));
-            }
+    for status in client
+        .call(DescribeMirrors, TIME_MAX)
+        .await
+        .unwrap_or_default()
+    {
+        let named = |text: String| format!("mirror {}: {}", status.name, Printable(&text));
+        // A deletion at the source is routine, and says nothing about this cluster.
+        let stopped = stopped(&status, |reason| reason != StopReason::Deleted);
+        findings.problems.extend(stopped.into_iter().map(named));
+        if status.mirror.is_paused && status.topics.iter().any(|it| !it.record.is_promoted()) {
             findings
                 .warnings
-                .extend(reported(&status).into_iter().map(named));
+                .push(named("paused, so its copies fall behind".to_owned()));
         }
+        findings
+            .warnings
+            .extend(reported(&status).into_iter().map(named));
     }
     findings
 }

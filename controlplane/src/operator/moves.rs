@@ -12,7 +12,6 @@ use control_api::client::ControlClient;
 use control_api::cordon::is_cordoned;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{BrokerRecord, MetadataImage, PartitionRecord};
-use control_api::level::Level;
 use control_api::partitions::{OngoingReassignment, Reassignment, ReassignmentRefusal};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -45,10 +44,8 @@ pub async fn move_replicas(
 ) -> anyhow::Result<usize> {
     let begun = Instant::now();
     let (mut total, mut told) = (0, usize::MAX);
-    let level = update_cordons(client, wanted, &progress).await?;
-    if let Move::Drain(broker) = wanted
-        && level >= Level::BALANCING
-    {
+    update_cordons(client, wanted, &progress).await?;
+    if let Move::Drain(broker) = wanted {
         return decommission::run(client, *broker, time, progress).await;
     }
     loop {
@@ -87,12 +84,11 @@ pub async fn move_replicas(
 }
 
 /// Cordons a broker that is to be drained, and uncordons a drained one that is named as a target. Changes nothing if the move is impossible.
-/// Returns the cluster's feature level.
 async fn update_cordons(
     client: &ControlClient,
     wanted: &Move,
     progress: &impl Fn(&str),
-) -> anyhow::Result<Level> {
+) -> anyhow::Result<()> {
     let under_way = under_way(client).await?;
     let image = metadata(client).await?;
     let mut drained = BTreeSet::from_iter(image.brokers.keys().copied());
@@ -101,10 +97,6 @@ async fn update_cordons(
     }
     let next = wanted.next(&image, &under_way, &drained)?;
     match wanted {
-        Move::Drain(broker) if !Rules::of(image.feature_level).cordons => progress(&format!(
-            "warning: broker {broker} can still be assigned new partitions; cordoning needs feature level {}",
-            Level::SECTIONS
-        )),
         Move::Drain(broker) => {
             set_cordoned(client, *broker, true).await?;
             progress(&format!(
@@ -130,7 +122,7 @@ async fn update_cordons(
             }
         }
     }
-    Ok(image.feature_level)
+    Ok(())
 }
 
 /// Waits until every partition of the topic has a leader and all its replicas in the ISR.

@@ -29,7 +29,6 @@ pub(super) struct Findings {
 /// In the order in which they are printed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Finding {
-    NoCompleteReplica,
     AbsentDisk,
     LeaderFailed,
     Stalled,
@@ -45,10 +44,6 @@ impl Finding {
     /// The word that starts the line, and what follows the number of partitions.
     fn text(self) -> (&'static str, &'static str) {
         match self {
-            Finding::NoCompleteReplica => (
-                "no complete replica",
-                "need all their replicas online, or an unclean election if that elects none",
-            ),
             Finding::AbsentDisk => (
                 "disk missing",
                 "wait for the disk that held their last complete replica, or for an unclean election",
@@ -88,16 +83,6 @@ pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findi
         ongoing = listed;
     }
     let findings = |image, reported: &[PartitionHealth]| findings(image, &ongoing, reported);
-    if image.feature_level < Level::REPLICA_REPORTS {
-        let mut findings = findings(image, &[]);
-        if !image.cluster_id.is_empty() {
-            let (level, needed) = (image.feature_level, Level::REPLICA_REPORTS);
-            findings.warnings.push(format!(
-                "feature level {level}: incomplete, stalled and corrupt replicas are handled from level {needed} on; run `features --raise {needed}`"
-            ));
-        }
-        return findings;
-    }
     let request = DescribeReplicaHealth(None);
     match client.call(request, DESCRIBE_TIME_MAX).await {
         Ok(reported) => {
@@ -105,7 +90,7 @@ pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findi
             (findings.warnings).extend(slow_brokers(image, &ongoing, &reported));
             let mut records = image.topics.values().flat_map(|topic| &topic.partitions);
             if records.any(|record| record.leader.is_none())
-                && let Some(mut recoveries) = recovery::describe(client, image).await
+                && let Some(mut recoveries) = recovery::describe(client).await
             {
                 // These have a line of their own.
                 for it in reported.iter().filter(|it| !it.absent_disks.is_empty()) {
@@ -144,10 +129,6 @@ fn findings(image: &MetadataImage, ongoing: &UnderWay, reported: &[PartitionHeal
             let adding = adding.map_or(&[][..], |it| &it.adding);
             let wanted = wanted.min(min_isr_cap(image.feature_level, record, adding));
             for (finding, broker) in of_partition(record, adding.len(), wanted, health) {
-                // `recovery.rs` names the brokers that such a partition waits for.
-                if finding == Finding::NoCompleteReplica && image.feature_level >= Level::RECOVERY {
-                    continue;
-                }
                 let on = broker.map_or_else(String::new, |id| format!(" (broker {id})"));
                 let name = format!("{}-{number}{on}", topic.name);
                 names.entry(finding).or_default().push(name);
@@ -231,11 +212,10 @@ fn of_partition(
     let mut found = BTreeMap::new();
     let (in_sync, replicas) = (record.in_sync.len(), record.replicas.len());
     let Some(leader) = record.leader else {
-        match health.and_then(|it| it.absent_disks.first()) {
-            Some(broker) => found.insert(Finding::AbsentDisk, Some(*broker)),
-            None if in_sync == 0 => found.insert(Finding::NoCompleteReplica, None),
-            None => None,
-        };
+        // Otherwise `recovery.rs` names the brokers that the partition waits for.
+        if let Some(broker) = health.and_then(|it| it.absent_disks.first()) {
+            found.insert(Finding::AbsentDisk, Some(*broker));
+        }
         return found;
     };
     let replication = Replication {

@@ -6,17 +6,13 @@ use control_api::calls::DescribeRecovery;
 use control_api::client::ControlClient;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::MetadataImage;
-use control_api::level::Level;
 use control_api::recovery::PartitionRecovery;
 use std::collections::BTreeMap;
 
 pub(super) type Recoveries = BTreeMap<(TopicId, u32), PartitionRecovery>;
 
-/// `None` below feature level 10, and if the active controller does not respond.
-pub(super) async fn describe(client: &ControlClient, image: &MetadataImage) -> Option<Recoveries> {
-    if image.feature_level < Level::RECOVERY {
-        return None;
-    }
+/// `None`  if the active controller does not respond.
+pub(super) async fn describe(client: &ControlClient) -> Option<Recoveries> {
     let described = client.call(DescribeRecovery, TIME_MAX).await.ok()?;
     let entries = described
         .into_iter()

@@ -5,7 +5,6 @@ use control_api::calls::DescribeSecurity;
 use control_api::client::ControlClient;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
-use control_api::level::Level;
 use control_api::message::NodeStatus;
 use control_api::security::SecuritySummary;
 
@@ -17,7 +16,7 @@ pub(super) async fn summary(
 ) -> anyhow::Result<SecuritySummary> {
     let mut nodes = answers.iter();
     let node = nodes.find(|(_, answer)| answer.as_ref().is_ok_and(|it| it.node == newest.node));
-    let Some((address, _)) = node.filter(|_| newest.feature_level >= Level::SECURITY) else {
+    let Some((address, _)) = node else {
         return Ok(SecuritySummary::default());
     };
     let request = DescribeSecurity {

@@ -6,12 +6,13 @@ use super::table::Table;
 use super::tiering::StoreSummary;
 use super::verdict::Health;
 use super::{
-    backup, balancer, clocks, configs, disks, failures, health, mirror_status, partition_health,
-    round_trips, security, storage_health, transactions,
+    backup, balancer, clocks, configs, disks, failures, features, health, mirror_status,
+    partition_health, round_trips, security, storage_health, transactions,
 };
 use control_api::client::ControlClient;
 use control_api::clock::ClockStatus;
 use control_api::latency::RoundTrip;
+use control_api::level::Level;
 use control_api::message::NodeStatus;
 use control_api::security::SecuritySummary;
 use control_api::transactions::TransactionSummary;
@@ -39,6 +40,9 @@ impl ClusterStatus {
         let answers = settled(client, controllers).await;
         let newest = required_newest(&answers)?;
         let image = &newest.image;
+        if newest.feature_level < Level::SERVING_MIN {
+            return Ok(ClusterStatus::not_serving(client, &answers, newest).await);
+        }
         let (
             partitions,
             storage,
@@ -56,8 +60,8 @@ impl ClusterStatus {
             security::summary(client, &answers, newest),
             transactions::summary(client, &answers),
             balancer::summary(client, image),
-            failures::warnings(client, image),
-            mirror_status::find(client, image),
+            failures::warnings(client),
+            mirror_status::find(client),
             disks::find(client, &answers),
             clocks::read(client, image),
             round_trips::read(client, image)
@@ -93,22 +97,50 @@ impl ClusterStatus {
             },
             Vec::from_iter(security_error),
         ];
+        let health = Health {
+            problems: problems.concat(),
+            warnings: warnings.concat(),
+        };
         Ok(ClusterStatus {
-            health: Health {
-                problems: problems.concat(),
-                warnings: warnings.concat(),
-            },
-            newest: newest.clone(),
-            controllers: raft_table(&answers),
             security: security.ok(),
             transactions: transactions.ok(),
             balancer,
             store: StoreSummary::read(client, &answers).await,
             clocks,
             round_trips,
+            ..ClusterStatus::of_quorum(health, &answers, newest)
+        })
+    }
+
+    /// For a cluster that is not formed or whose level is outdated, which refuses most calls.
+    async fn not_serving(client: &ControlClient, answers: &Answers, newest: &NodeStatus) -> Self {
+        let disks = disks::find(client, answers).await;
+        let problems = [
+            Vec::from_iter(features::outdated_level(answers, newest)),
+            health::problems(answers),
+            disks.problems,
+        ];
+        let health = Health {
+            problems: problems.concat(),
+            warnings: disks.warnings,
+        };
+        ClusterStatus::of_quorum(health, answers, newest)
+    }
+
+    fn of_quorum(health: Health, answers: &Answers, newest: &NodeStatus) -> Self {
+        ClusterStatus {
+            health,
+            newest: newest.clone(),
+            controllers: raft_table(answers),
+            security: None,
+            transactions: None,
+            balancer: balancer::Summary::default(),
+            store: None,
+            clocks: ClockStatus::default(),
+            round_trips: Vec::new(),
             responding: answers.iter().filter(|(_, it)| it.is_ok()).count(),
             asked: Vec::from_iter(answers.iter().map(|(address, _)| address.clone())),
-        })
+        }
     }
 
     pub fn into_health(self) -> Health {

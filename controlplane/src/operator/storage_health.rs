@@ -10,7 +10,6 @@ use control_api::calls::{ChangeStorage, DescribeStorage, Status};
 use control_api::client::ControlClient;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
-use control_api::level::Level;
 use control_api::storage_health::{LossCause, StorageChange, StorageHealth};
 use serde_json::json;
 use std::time::Duration;
@@ -26,12 +25,6 @@ pub async fn losses(
     form: Form,
 ) -> anyhow::Result<Answer> {
     let image = client.call(Status, COMMAND_TIME_MAX).await?.image;
-    let needed = Level::RESOURCE_LIMITS;
-    if image.feature_level < needed {
-        bail!(
-            "losses are recorded from feature level {needed} on; run `features --raise {needed}`"
-        );
-    }
     let id_of = |name: &str| {
         let found = image.topics.values().find(|it| it.name == name);
         found
@@ -41,7 +34,7 @@ pub async fn losses(
     let topic = topic.map(id_of).transpose()?;
     let mut losses = describe(client, COMMAND_TIME_MAX).await?.losses;
     losses.retain(|(id, ..)| topic.is_none_or(|topic| topic == *id));
-    let recoveries = recovery::describe(client, &image).await.unwrap_or_default();
+    let recoveries = recovery::describe(client).await.unwrap_or_default();
     if acknowledge && let Some(index_max) = losses.iter().map(|(.., loss)| loss.index).max() {
         let request = ChangeStorage(StorageChange::AcknowledgeLosses { topic, index_max });
         let response = client.call(request, COMMAND_TIME_MAX).await;
@@ -81,9 +74,6 @@ pub async fn losses(
 /// For `status`: a loss is a problem, and stray partitions are a warning.
 pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findings {
     let mut findings = Findings::default();
-    if image.feature_level < Level::RESOURCE_LIMITS {
-        return findings;
-    }
     let Ok(health) = describe(client, TIME_MAX).await else {
         let text = "unknown: the active controller did not report whether records were lost";
         findings.warnings.push(text.to_owned());
@@ -91,7 +81,7 @@ pub(super) async fn find(client: &ControlClient, image: &MetadataImage) -> Findi
     };
     let recoveries = match health.losses.is_empty() {
         true => Recoveries::new(),
-        false => recovery::describe(client, image).await.unwrap_or_default(),
+        false => recovery::describe(client).await.unwrap_or_default(),
     };
     let names = Vec::from_iter(health.losses.iter().map(|(topic, partition, loss)| {
         let from = lost_from(&recoveries, *topic, *partition);

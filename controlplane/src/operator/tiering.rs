@@ -10,7 +10,6 @@ use control_api::calls::RestoreTopic;
 use control_api::client::ControlClient;
 use control_api::ids::TopicId;
 use control_api::inspection::{Inspected, Inspection, StoreState};
-use control_api::level::Level;
 use control_api::message::{ControlError, NodeStatus};
 use control_api::tiering::TopicRestore;
 use serde_json::{Value, json};
@@ -25,7 +24,7 @@ pub(super) struct StoreSummary {
 impl StoreSummary {
     /// `None` for a cluster that has never had a store, and if no controller tells.
     pub(super) async fn read(client: &ControlClient, answers: &Answers) -> Option<StoreSummary> {
-        let newest = newest(answers).filter(|it| it.levels.contain(Level::INSPECTIONS))?;
+        let newest = newest(answers)?;
         let is_newest = |it: &NodeStatus| it.node == newest.node;
         let (address, _) = answers
             .iter()
@@ -90,8 +89,6 @@ pub async fn restore_topic(
     if request.from_backup || request.partitions.is_some() {
         return load().await;
     }
-    let level = image.feature_level;
-    ensure!(level >= Level::TIERING, "{failed}: it was not tiered");
     let restore = TopicRestore {
         name: name.to_owned(),
         new_name: new_name.to_owned(),

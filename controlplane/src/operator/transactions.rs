@@ -26,7 +26,6 @@ pub(super) async fn summary(
     };
     let nodes = answers.iter();
     let nodes = nodes.filter_map(|(address, answer)| Some((address, answer.as_ref().ok()?)));
-    let nodes = nodes.filter(|(_, node)| node.feature_level >= Level::TRANSACTIONS);
     let Some((address, _)) = nodes.max_by_key(|(_, node)| applied(node)) else {
         return Ok(TransactionSummary::default());
     };

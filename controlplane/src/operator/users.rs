@@ -5,7 +5,6 @@ use super::table::Table;
 use anyhow::{Context, bail};
 use control_api::calls::{AlterUsers, DescribeSecurity, Status};
 use control_api::client::ControlClient;
-use control_api::level::Level;
 use control_api::security::UserSummary;
 use control_api::security::scram::{ScramCredential, ScramMechanism, UserChange};
 use process_support::printable::Printable;
@@ -76,19 +75,5 @@ async fn mechanisms_of(client: &ControlClient, name: &str) -> anyhow::Result<Vec
 
 async fn users(client: &ControlClient) -> anyhow::Result<Vec<UserSummary>> {
     let request = DescribeSecurity { linearizable: true };
-    let error = match client.call(request, CALL_TIME_MAX).await {
-        Ok(summary) => return Ok(summary.users),
-        Err(error) => error,
-    };
-    // A controller of an earlier release closes the connection instead of refusing the request.
-    let needed = Level::SECURITY;
-    match client.call(Status, TIME_MAX).await {
-        Ok(status) if (Level::FIRST..needed).contains(&status.feature_level) => {
-            bail!(
-                "users need feature level {needed}, and the cluster is at {}; upgrade all brokers and controllers, then run `millrace features --raise {needed}`",
-                status.feature_level
-            )
-        }
-        _ => Err(error.into()),
-    }
+    Ok(client.call(request, CALL_TIME_MAX).await?.users)
 }

@@ -1,20 +1,8 @@
-//! Checks on compaction settings that need the feature level or a resource's other configs.
+//! Checks on compaction settings that need  a resource's other configs.
 
 use config_tables::topic_config::{check_compaction_lags, enables_compaction};
-use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ControlError};
 use std::collections::BTreeMap;
-
-/// A broker of an earlier release would read `compact` as `delete`, and apply retention to the topic.
-pub(super) fn check_policy(level: Level, name: &str, value: &str) -> Result<(), ControlError> {
-    let needed = Level::COMPACTION;
-    if level >= needed || !enables_compaction(name, value) {
-        return Ok(());
-    }
-    Err(ControlError::InvalidConfig(format!(
-        "{name}=compact needs feature level {needed}, and the cluster is at {level}. Upgrade all brokers and controllers, then run `millrace features --raise {needed}`."
-    )))
-}
 
 /// Checks the lags that a change leaves in a topic whose configs are `current`. A change of other keys always passes, because earlier
 /// releases stored conflicting lags.

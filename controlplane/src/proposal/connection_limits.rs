@@ -1,4 +1,4 @@
-//! Checks on connection limits that need the feature level or a broker's other configs.
+//! Checks on connection limits that need  a broker's other configs.
 
 use config_tables::connection_limits::{
     MAX_CONNECTION_CREATION_RATE, MAX_CONNECTIONS_PER_IP, MAX_CONNECTIONS_PER_IP_OVERRIDES,
@@ -29,11 +29,6 @@ pub(super) fn check_change(
     };
     for operation in &change.operations {
         match operation {
-            ConfigOperation::Set(name, _)
-                if is_new(name) && image.feature_level < Level::SECURITY =>
-            {
-                return invalid(format!("{name} needs feature level {}", Level::SECURITY));
-            }
             ConfigOperation::Set(name, value) => {
                 configs.insert(name.clone(), value.clone());
             }
@@ -64,26 +59,13 @@ pub(super) fn check_change(
     }
 }
 
-/// Brokers of earlier releases would ignore these.
-fn is_new(name: &str) -> bool {
-    let keys = [
-        MAX_CONNECTION_CREATION_RATE,
-        MAX_CONNECTIONS_PER_IP,
-        MAX_CONNECTIONS_PER_IP_OVERRIDES,
-    ];
-    keys.contains(&name) || split_listener_key(name).is_some()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::proposal::config_changes;
 
-    fn is_accepted(feature_level: Level, settings: &[(&str, &str)]) -> bool {
-        let image = MetadataImage {
-            feature_level,
-            ..MetadataImage::default()
-        };
+    fn is_accepted( settings: &[(&str, &str)]) -> bool {
+        let image = MetadataImage::default();
         let set =
             |(name, value): &(&str, &str)| ConfigOperation::Set((*name).into(), (*value).into());
         let change = ConfigChange {
@@ -95,20 +77,11 @@ mod tests {
     }
 
     #[test]
-    fn connection_limits_need_their_feature_level() {
-        for name in [MAX_CONNECTIONS_PER_IP, "listener.name.a.max.connections"] {
-            assert!(is_accepted(Level::SECURITY, &[(name, "5")]));
-            assert!(!is_accepted(Level(8), &[(name, "5")]));
-        }
-        assert!(is_accepted(Level(7), &[("max.connections", "5")]));
-    }
-
-    #[test]
     fn a_limit_of_zero_for_each_address_needs_an_override() {
         let zero = (MAX_CONNECTIONS_PER_IP, "0");
         let exception = (MAX_CONNECTIONS_PER_IP_OVERRIDES, "10.0.0.1:5");
-        assert!(!is_accepted(Level::SECURITY, &[zero]));
-        assert!(is_accepted(Level::SECURITY, &[zero, exception]));
+        assert!(!is_accepted(&[zero]));
+        assert!(is_accepted(&[zero, exception]));
     }
 
     #[test]
@@ -117,7 +90,7 @@ mod tests {
             (0..=LISTENER_KEYS_MAX).map(|it| format!("listener.name.l{it}.max.connections"));
         let names: Vec<String> = names.collect();
         let settings: Vec<_> = names.iter().map(|name| (name.as_str(), "5")).collect();
-        assert!(is_accepted(Level::SECURITY, &settings[1..]));
-        assert!(!is_accepted(Level::SECURITY, &settings));
+        assert!(is_accepted(&settings[1..]));
+        assert!(!is_accepted(&settings));
     }
 }

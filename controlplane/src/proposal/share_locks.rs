@@ -3,7 +3,6 @@
 use config_tables::share_config::{LOCK_DURATION_MS, lock_ms_bounds};
 use config_tables::topic_config::broker_configs;
 use control_api::image::MetadataImage;
-use control_api::level::Level;
 use control_api::message::{ConfigOperation, ConfigResource, ControlError};
 
 pub(super) fn check(
@@ -19,24 +18,16 @@ pub(super) fn check(
     let (LOCK_DURATION_MS, Ok(ms)) = (name.as_str(), value.trim().parse::<u64>()) else {
         return Ok(());
     };
-    // An older broker would ignore a duration outside the default bounds.
-    let are_bounds_dynamic = image.feature_level >= Level::SHARE_QUEUES;
-    let configs = |broker| {
-        image
-            .broker_configs
-            .get(&broker)
-            .filter(|_| are_bounds_dynamic)
-    };
+    let configs = |broker| image.broker_configs.get(&broker);
     let brokers = image.brokers.keys().copied().map(Some);
     for broker in brokers.chain(image.brokers.is_empty().then_some(None)) {
         let bounds = lock_ms_bounds(&broker_configs(configs(broker), configs(None)));
         if !bounds.contains(&ms) {
             return Err(ControlError::InvalidConfig(format!(
-                "{name} must be in the range {} to {} inclusive. From feature level {} on, the broker configs \
+                "{name} must be in the range {} to {} inclusive. The broker configs \
                  group.share.min.record.lock.duration.ms and group.share.max.record.lock.duration.ms set these bounds.",
                 bounds.start(),
                 bounds.end(),
-                Level::SHARE_QUEUES
             )));
         }
     }

@@ -19,20 +19,12 @@ pub(super) fn check(
     current: &Configs,
     wanted: &Configs,
 ) -> Result<(), ControlError> {
-    let (level, needed) = (image.feature_level, Level::TIERING);
-    let is_wanted = (wanted.iter()).any(|(name, value)| enables_tiering(name, value));
-    if is_wanted && level < needed {
-        return Err(ControlError::InvalidConfig(format!(
-            "{REMOTE_STORAGE_ENABLE} needs feature level {needed}, and the cluster is at {level}"
-        )));
-    }
     let no_defaults = Configs::new();
     let defaults = image.broker_configs.get(&None).unwrap_or(&no_defaults);
     check_tiering(current, wanted, defaults).map_err(ControlError::InvalidConfig)
 }
 
 pub(super) fn check_backup(
-    level: Level,
     resource: &ConfigResource,
     operation: &ConfigOperation,
 ) -> Result<(), ControlError> {
@@ -43,7 +35,6 @@ pub(super) fn check_backup(
     let text = match broker {
         _ if !name.starts_with(backup::KEY_PREFIX) => return Ok(()),
         _ if name == backup::RESTORE_SEQUENCE => format!("only a restore sets {name}"),
-        _ if level < Level::BACKUP => format!("{name} needs feature level {}", Level::BACKUP),
         Some(_) => format!("{name} cannot be set for a single broker"),
         None => return Ok(()),
     };

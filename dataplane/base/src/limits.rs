@@ -287,9 +287,6 @@ pub const ADMIN_ITEMS_MAX: usize = 10_000;
 /// A classic member sends its topic names once for each of its assignors, so 1,000 members with 1,000 long names take up to 500 MB.
 pub const GROUPS_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
-/// Below feature level 9 a coordinator loads a group in one response, so a group of the consumer protocol may take this much at most.
-pub const GROUP_UNPAGED_BYTES_MAX: usize = control_api::frame::FRAME_BYTES_MAX / 2;
-
 /// A group of the consumer protocol with this many members computes its target assignment at most once in this interval.
 pub const LARGE_GROUP_MEMBERS_MIN: usize = 100;
 pub const ASSIGNMENT_INTERVAL_MS: u64 = 1_000;

@@ -56,8 +56,6 @@ pub struct Shape {
     /// Authenticates replication streams.
     pub secret: SecretSource,
     pub security: Arc<Security>,
-    /// The previous process on this data directory did not stop cleanly.
-    pub is_unclean_restart: bool,
 }
 
 /// A broker of which nothing runs yet.
@@ -139,7 +137,6 @@ impl<I: Io> Assembly<I> {
             (0..shape.shards).map(|_| inbox()).unzip();
         let (control, from_shards) = inbox();
         let (lease, endpoints) = (Lease::default(), shape.security.endpoints());
-        let needs_endpoints = shape.security.inter_broker.name != DEFAULT_LISTENER;
         let refuses_acls = shape.security.refuses_acls();
         let opening = Arc::new(AtomicUsize::new(0));
         let common = Common {
@@ -175,7 +172,6 @@ impl<I: Io> Assembly<I> {
             link: LinkParts {
                 registration,
                 endpoints,
-                needs_endpoints,
                 refuses_acls,
                 unflushed_topics: Vec::new(),
                 stored,
@@ -274,7 +270,6 @@ impl<I: Io> ShardSeat<I> {
             tail_buffers: shape.buffers - chunks,
             secret: shape.secret.clone(),
             security: shape.security.clone(),
-            is_unclean_restart: shape.is_unclean_restart,
             object_store: StoreAccess {
                 budgets: common.budgets,
                 ..object_store

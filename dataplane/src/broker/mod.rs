@@ -45,7 +45,6 @@ use crate::security::Listener;
 use crate::shard::mesh::Sender;
 use crate::shard::message::ControlMessage;
 use crate::shard::unflushed;
-use crate::shard::unverified::UNVERIFIED_FILE;
 use anyhow::Context;
 use control_api::ids::{BrokerId, DiskId, Incarnation, TopicId};
 use control_api::image::MetadataImage;
@@ -113,13 +112,8 @@ pub fn run_with(mut config: BrokerConfig, uploads: &UploadOptions) -> anyhow::Re
     if let Some(directory) = config.external_journal_dir() {
         check::journal_directory(directory, &config.data)?;
     }
-    let unverified = config.data.join(UNVERIFIED_FILE);
-    let is_unclean_restart = config.data.join(BOOT_FILE).exists() || unverified.exists();
     let open = || open_disk(&config.data, &boot, draw_id).with_context(unusable);
     let disk = reserve::retrying(&config.data, open)?;
-    if unverified.exists() {
-        std::fs::remove_file(unverified).with_context(unusable)?;
-    }
     if disk.lost_power {
         tracing::warn!(
             "unclean shutdown followed by a reboot or by the removal of shared memory: unflushed records may be lost on this broker"
@@ -149,12 +143,7 @@ pub fn run_with(mut config: BrokerConfig, uploads: &UploadOptions) -> anyhow::Re
         boot: boot.clone(),
         disk_file: Arc::new(PinnedPath::open(config.data.join(DISK_FILE)).with_context(unusable)?),
     };
-    let shape = shape(
-        &config,
-        disk.id,
-        connections_max(open_files),
-        is_unclean_restart,
-    );
+    let shape = shape(&config, disk.id, connections_max(open_files));
     let registration = registration(&config, &stored, disk)?;
     let Assembly {
         mut shards,
@@ -275,12 +264,7 @@ fn keep_tails(config: &BrokerConfig, disk: DiskId, boot: &str) -> Option<KeptTai
     begun.inspect_err(refused).ok()
 }
 
-fn shape(
-    config: &BrokerConfig,
-    disk: DiskId,
-    connections_max: usize,
-    is_unclean_restart: bool,
-) -> Shape {
+fn shape(config: &BrokerConfig, disk: DiskId, connections_max: usize) -> Shape {
     Shape {
         broker: BrokerId(config.id),
         data: config.data.clone(),
@@ -301,7 +285,6 @@ fn shape(
         connections_max,
         secret: config.credentials.secret().clone(),
         security: config.security.clone(),
-        is_unclean_restart,
     }
 }
 

@@ -73,7 +73,7 @@ impl Checkpointer {
         self.changed.notify();
     }
 
-    /// The last step of a registration from feature level 8 on: the controllers compare the directory's generation with theirs.
+    /// A step of the registration: the controllers compare the directory's generation with theirs.
     pub(super) async fn check<D: Door>(
         &self,
         door: &D,

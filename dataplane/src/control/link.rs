@@ -12,8 +12,9 @@ use crate::limits::INBOX_FULL_PAUSE_MS;
 use crate::partition::admission::lease::{Lease, needs_peers};
 use crate::partition::placement::routes::ShardId;
 use crate::shard::mesh::{Receiver, Sender};
-use crate::shard::message::{ControlMessage, Message};
+use crate::shard::message::{ControlMessage, Message, Metadata};
 use crate::shard::question::Reply;
+use crate::task::backoff::Backoff;
 use crate::task::event::Event as Signal;
 use crate::task::select;
 use control_api::calls::{
@@ -45,6 +46,7 @@ const FAILED_LEADERS_CHECK_MS: u64 = 5_000;
 /// How often a call without a response checks whether this broker was replaced.
 const REPLACED_CHECK_MS: u64 = 500;
 const DIRECTORY_CHECK_MS: u64 = 1_000;
+const OUTDATED_REPORTS: Backoff = Backoff::new(5_000, 60_000);
 
 /// Why the broker has to end.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -68,8 +70,6 @@ pub struct LinkParts<I: Io> {
     pub registration: BrokerRegistration,
     /// The advertised listeners. Empty for the single listener `PLAINTEXT` at the registration's address.
     pub endpoints: Vec<Endpoint>,
-    /// The broker cannot replicate until the metadata lists listeners, because its inter-broker listener is not `PLAINTEXT`.
-    pub needs_endpoints: bool,
     /// The broker stops if the cluster has ACLs, because it would not enforce them.
     pub refuses_acls: bool,
     /// The previous process has lost the records of these topics that it had not flushed.
@@ -92,7 +92,6 @@ pub struct Link<D: Door> {
     door: D,
     registration: BrokerRegistration,
     endpoints: Vec<Endpoint>,
-    needs_endpoints: bool,
     refuses_acls: bool,
     has_found_acls: Cell<bool>,
     /// Empty once it is reported.
@@ -141,7 +140,6 @@ impl<D: Door> Link<D> {
             door,
             registration: parts.registration,
             endpoints: parts.endpoints,
-            needs_endpoints: parts.needs_endpoints,
             refuses_acls: parts.refuses_acls,
             has_found_acls: Cell::new(false),
             unflushed_topics: RefCell::new(parts.unflushed_topics),
@@ -173,6 +171,7 @@ impl<D: Door> Link<D> {
         (link.door).spawn(async move { own.checkpointer.run(&own.door).await });
         link.door.spawn(link.clone().take_turns());
         link.door.spawn(link.clone().publish());
+        link.door.spawn(link.clone().report_outdated_level());
         link.door.spawn(link.clone().check_failed_leaders());
         link.door.spawn(link.clone().serve_inbox(parts.inbox));
         let stopped = async { link.stopped().await.map_err(LinkError::Stopped) };
@@ -195,13 +194,16 @@ impl<D: Door> Link<D> {
                 && let Some(result) = self.ended.take()
             {
                 let image = self.machine.borrow().image().clone();
-                if self.machine.borrow().served() == self.machine.borrow().applied() {
+                let has_opened = self.machine.borrow().served() == self.machine.borrow().applied();
+                let has_published = self.machine.borrow().has_published();
+                if has_opened && has_published {
                     self.store(image).await;
                 }
                 self.checkpointer.store(&self.door).await;
                 let patience = self.door.sleep_ms(LAST_REPORT_MS_MAX);
                 select::first(self.checkpointer.report(&self.door), patience).await;
-                if self.closed_clean.get() {
+                // Logs that were never opened may still have unflushed records of the last process.
+                if self.closed_clean.get() && has_published {
                     self.mark_disk(false).await;
                 }
                 if self.has_found_acls.get() {
@@ -273,22 +275,24 @@ impl<D: Door> Link<D> {
             }
             Err(failure) => Err(failure),
         };
-        let has_said_all = answer.is_ok() && level >= Level::DISKS;
+        let has_said_all = answer.is_ok() && level >= Level::SERVING_MIN;
         self.step(Event::Registered(answer));
         if has_said_all && !self.metrics.is_ahead() {
             self.mark_disk(true).await;
         }
     }
 
-    /// The steps that later feature levels add to a registration. The broker is unfenced only after all of them.
+    /// The broker is unfenced only after all of these steps. It registers again when it learns of
+    /// a higher level.
     async fn complete_registration(
         &self,
         broker: RegisteredBroker,
         level: Level,
     ) -> Result<(), Failure> {
-        if level >= Level::REPLICA_REPORTS {
-            self.checkpointer.check(&self.door, broker).await?;
+        if level < Level::SERVING_MIN {
+            return Ok(());
         }
+        self.checkpointer.check(&self.door, broker).await?;
         let topics = self.unflushed_topics.borrow().clone();
         if level >= Level::SAFE_DEFAULTS && !topics.is_empty() {
             let report = UnflushedReport {
@@ -299,25 +303,10 @@ impl<D: Door> Link<D> {
             self.door.invoke(ReportUnflushed(report)).await?;
             self.unflushed_topics.take();
         }
-        if self.endpoints.is_empty() {
-            return Ok(());
-        }
-        if level >= Level::SECURITY {
+        if !self.endpoints.is_empty() {
             let endpoints = self.endpoints.clone();
             let request = SetEndpoints { broker, endpoints };
             self.door.invoke(request).await?;
-        } else if level >= Level::FIRST && self.needs_endpoints {
-            tracing::error!(
-                %level,
-                "this broker stays fenced while the cluster's feature level is below {0}, which its listeners need; finish the upgrade and run `millrace features --raise {0}`, or make PLAINTEXT the inter-broker listener",
-                Level::SECURITY
-            );
-        } else if level >= Level::FIRST {
-            tracing::warn!(
-                %level,
-                "the cluster's feature level is below {}, so other brokers do not learn of this broker's listeners; raise it with `millrace features --raise`",
-                Level::SECURITY
-            );
         }
         Ok(())
     }
@@ -347,10 +336,6 @@ impl<D: Door> Link<D> {
     }
 
     async fn beat(self: Rc<Self>, mut beat: BrokerHeartbeat) {
-        // The controllers unfence only a broker that has caught up. This one would lead partitions that nobody can reach.
-        if self.needs_endpoints && self.machine.borrow().image().feature_level < Level::SECURITY {
-            beat.metadata_index = 0;
-        }
         if beat.wants_shutdown && !beat.goodbye && !self.has_drained.replace(true) {
             self.door.sleep_ms(DRAIN_MS).await;
         }
@@ -422,20 +407,43 @@ impl<D: Door> Link<D> {
         loop {
             self.to_publish.changed_since(seen).await;
             seen = self.to_publish.generation();
-            let metadata = Arc::new(self.machine.borrow_mut().publication());
-            let registered = metadata.registered;
-            self.lease.set_needs_peers(needs_peers(&metadata.image));
-            let has_acls = metadata.complete && !metadata.image.security.acls.is_empty();
-            if has_acls && self.refuses_acls && !self.has_found_acls.replace(true) {
-                tracing::error!("stopping: {UNENFORCED_ACLS}");
-                self.step(Event::WantsShutdown);
+            let publications = self.machine.borrow_mut().publications();
+            for metadata in publications {
+                self.send_metadata(Arc::new(metadata)).await;
             }
-            // In this order, a probe never combines an unfenced broker with the count of a fenced one.
-            self.in_service.fetch_and(registered, Ordering::AcqRel);
-            self.update_catch_up();
-            self.in_service.store(registered, Ordering::Release);
-            for shard in &self.shards {
-                self.send(shard, Message::Metadata(metadata.clone())).await;
+        }
+    }
+
+    async fn send_metadata(self: &Rc<Self>, metadata: Arc<Metadata>) {
+        let registered = metadata.registered;
+        self.lease.set_needs_peers(needs_peers(&metadata.image));
+        let has_acls = metadata.complete && !metadata.image.security.acls.is_empty();
+        if has_acls && self.refuses_acls && !self.has_found_acls.replace(true) {
+            tracing::error!("stopping: {UNENFORCED_ACLS}");
+            self.step(Event::WantsShutdown);
+        }
+        // In this order, a probe never combines an unfenced broker with the count of a fenced one.
+        self.in_service.fetch_and(registered, Ordering::AcqRel);
+        self.update_catch_up();
+        self.in_service.store(registered, Ordering::Release);
+        for shard in &self.shards {
+            self.send(shard, Message::Metadata(metadata.clone())).await;
+        }
+    }
+
+    /// After a full stop the level is raised within seconds, so only a longer wait is an error.
+    async fn report_outdated_level(self: Rc<Self>) {
+        for reports in 0.. {
+            self.door.sleep_ms(OUTDATED_REPORTS.nth_ms(reports)).await;
+            let level = self.machine.borrow().image().feature_level;
+            if level >= Level::SERVING_MIN {
+                return;
+            }
+            if level.is_outdated() {
+                tracing::error!(
+                    "this broker stays fenced, because the cluster is at feature level {level} and it serves from level {} on. `millrace status` names the processes that must be upgraded first (docs/operate/upgrade.md)",
+                    Level::SERVING_MIN
+                );
             }
         }
     }
@@ -450,8 +458,7 @@ impl<D: Door> Link<D> {
     async fn check_failed_leaders(self: Rc<Self>) {
         loop {
             self.door.sleep_ms(FAILED_LEADERS_CHECK_MS).await;
-            let level = self.machine.borrow().image().feature_level;
-            if level < Level::REPLICA_REPORTS || !self.catch_up.borrow().has_pending() {
+            if !self.catch_up.borrow().has_pending() {
                 continue;
             }
             // The heartbeats report unreachable controllers.

@@ -111,7 +111,7 @@ async fn stream_metadata(mut connection: ControlFrameReader<TcpStream>) {
     let image = MetadataImage {
         index: 7,
         term: 1,
-        feature_level: Level::FIRST,
+        feature_level: Level::SERVING_MIN,
         ..MetadataImage::default()
     };
     let keep_alive = MetadataUpdate::KeepAlive {
@@ -247,7 +247,7 @@ fn a_call_above_the_feature_level_is_refused_without_being_sent() {
     let call = ControlMessage::Call {
         from: ShardId(0),
         call: some_call(),
-        request: Request::ChangeTransactions(Vec::new()),
+        request: Request::DescribeRoundTrips,
     };
     assert!(to_link.try_send(call).is_ok());
     let answer = loop {

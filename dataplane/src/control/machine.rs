@@ -20,7 +20,7 @@ use super::rollback::{GuardedImage, WATCH_PAUSE_MS};
 use super::watchdog::Watchdog;
 use crate::io::Instant;
 use crate::partition::placement::routes::{PartitionKey, ShardId};
-use crate::shard::message::{Metadata, Reached};
+use crate::shard::message::{Changed, Metadata, Reached};
 use control_api::ids::{BrokerEpoch, BrokerId, Incarnation, Position, RegisteredBroker, TopicId};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
@@ -91,7 +91,7 @@ pub enum Effect {
     Beat(BrokerHeartbeat),
     /// Follow the metadata after this place, on another stream than before.
     Watch(Position),
-    /// Give the shards [`Machine::publication`], once they have what was published before.
+    /// Give the shards [`Machine::publications`], once they have what was published before.
     Publish,
     Store(Arc<MetadataImage>),
     LeaseUntil(Instant),
@@ -150,6 +150,8 @@ pub struct Machine {
     broker: BrokerId,
     incarnation: Incarnation,
     copy: GuardedImage,
+    /// The image that was on disk, if its level is outdated, until the shards have got it.
+    withheld: Option<MetadataImage>,
     standing: Standing,
     confirmation: Confirmation,
     pub(super) lease_ms: u64,
@@ -200,6 +202,7 @@ impl Machine {
             broker,
             incarnation,
             stored: stored.index,
+            withheld: stored.feature_level.is_outdated().then(|| stored.clone()),
             copy: GuardedImage::new(stored, now),
             standing: Standing::Joining,
             confirmation: Confirmation::Wanted { since: now },
@@ -265,8 +268,33 @@ impl Machine {
         served.min().unwrap_or_default()
     }
 
-    /// What the shards are to know now.
-    pub fn publication(&mut self) -> Metadata {
+    /// What the shards are to know now, in order. They never see an outdated feature level, so
+    /// until it is raised they open no log, and the controllers leave this broker fenced.
+    pub fn publications(&mut self) -> Vec<Metadata> {
+        if self.image().feature_level.is_outdated() {
+            return Vec::new();
+        }
+        // The first metadata tells a shard which logs it must find on its disk.
+        let stored = self.withheld.take().map(|stored| Metadata {
+            image: Arc::new(MetadataImage {
+                feature_level: Level::SERVING_MIN,
+                ..stored
+            }),
+            changed: Changed::Everything,
+            deleted: Vec::new(),
+            complete: false,
+            registered: false,
+            registration: None,
+        });
+        stored.into_iter().chain([self.publication()]).collect()
+    }
+
+    /// False while the metadata is withheld from the shards, which have then opened no log.
+    pub(super) fn has_published(&self) -> bool {
+        !self.image().feature_level.is_outdated() && self.withheld.is_none()
+    }
+
+    pub(super) fn publication(&mut self) -> Metadata {
         let (changed, deleted) = self.copy.take_changes();
         let index = self.image().index;
         Metadata {
@@ -390,7 +418,7 @@ impl Machine {
         if is_due(&mut self.watch_at) {
             self.effects.push(Effect::Watch(self.copy.begin_stream()));
         }
-        if self.image().index != self.stored && is_due(&mut self.store_at) {
+        if self.image().index != self.stored && self.has_published() && is_due(&mut self.store_at) {
             self.effects.push(Effect::Store(self.image().clone()));
         }
         if is_due(&mut self.shutdown_at) {
@@ -409,9 +437,7 @@ impl Machine {
         if answered && self.registers_at_level < level {
             self.register_at = Some(now);
         }
-        if level >= Level::DISKS
-            && let Some(partitions) = self.failures.next(now)
-        {
+        if let Some(partitions) = self.failures.next(now) {
             let id = self.broker;
             let broker = RegisteredBroker { id, epoch };
             self.effects

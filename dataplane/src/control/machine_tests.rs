@@ -600,7 +600,10 @@ fn how_it_stands_can_be_seen() {
 }
 
 fn raised_at(index: u64) -> Event {
-    delta(index, vec![MetadataEvent::FeatureLevelSet(Level::DISKS)])
+    delta(
+        index,
+        vec![MetadataEvent::FeatureLevelSet(Level::SERVING_MIN)],
+    )
 }
 
 /// The first time a broker speaks as every program understands it, and cannot say what disk it has.
@@ -623,13 +626,11 @@ fn a_broker_claims_nothing_before_it_has_said_what_the_level_wants_to_know() {
 }
 
 #[test]
-fn controllers_hear_of_logs_that_have_failed_once_they_know_such_a_thing() {
+fn controllers_hear_of_logs_that_have_failed() {
     let mut link = Link::in_service();
     let (topic, partition) = (TOPIC, 3);
     link.tell(Event::Failed(PartitionKey { topic, partition }));
     let tells = |effect: &Effect| matches!(effect, Effect::TellFailures { partitions, .. } if partitions[..] == [(TOPIC, 3)]);
-    assert!(!link.asked_for(tells));
-    link.tell(raised_at(13));
     assert!(link.asked_for(tells));
 }
 

@@ -51,7 +51,7 @@ impl StrayReporter {
             let measured = self.measure().await;
             let was_failing = std::mem::replace(&mut is_failing, measured.is_err());
             match measured {
-                Ok(totals) if reported != Some(totals) && level.get() >= Level::RESOURCE_LIMITS => {
+                Ok(totals) if reported != Some(totals) && level.get() >= Level::SERVING_MIN => {
                     let broker = self.broker;
                     let request = ChangeStorage(StorageChange::ReportStrays { broker, totals });
                     let response = client.call(request, REPORT_DEADLINE).await;

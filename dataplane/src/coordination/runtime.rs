@@ -17,7 +17,6 @@ use crate::task::select;
 use control_api::calls::ClaimCoordinators;
 use control_api::groups::CoordinatorClaim;
 use control_api::ids::BrokerId;
-use control_api::level::Level;
 use control_api::message::ControlError;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -36,8 +35,6 @@ const FAILURE_LOG_MS: u64 = 5_000;
 pub(crate) trait StateMachine {
     /// What it coordinates, for the log.
     const NAME: &'static str;
-    /// Below this feature level it owns no coordinator shard.
-    const LEVEL: Level;
 
     /// Drops the state of all other coordinator shards and epochs. It is called after every change of the metadata.
     fn retain(self: &Rc<Self>, owned: &[CoordinatorClaim]);
@@ -58,7 +55,6 @@ pub(crate) struct CoordinatorRuntime<I: Io> {
     peers: Rc<Peers<I>>,
     broker: BrokerId,
     shard: ShardId,
-    level: Cell<Level>,
     owned: RefCell<Vec<CoordinatorClaim>>,
     /// By coordinator shard, the epoch of the last committed claim.
     claimed: RefCell<BTreeMap<u32, i32>>,
@@ -73,7 +69,6 @@ impl<I: Io> CoordinatorRuntime<I> {
             peers,
             broker,
             shard,
-            level: Cell::default(),
             owned: RefCell::default(),
             claimed: RefCell::default(),
             changed: Event::default(),
@@ -94,16 +89,12 @@ impl<I: Io> CoordinatorRuntime<I> {
             epoch: record.epoch,
         });
         self.owned.replace(claims.collect());
-        self.level.set(metadata.image.feature_level);
         self.changed.notify();
     }
 
-    /// The coordinator shards that the metadata assigns to this shard, or none below the feature level.
-    pub(crate) fn owned(&self, level: Level) -> Vec<CoordinatorClaim> {
-        match self.level.get() >= level {
-            true => self.owned.borrow().clone(),
-            false => Vec::new(),
-        }
+    /// The coordinator shards that the metadata assigns to this shard.
+    pub(crate) fn owned(&self) -> Vec<CoordinatorClaim> {
+        self.owned.borrow().clone()
     }
 
     /// Commits a claim for each coordinator shard that this shard gains, for as long as it runs.
@@ -111,7 +102,7 @@ impl<I: Io> CoordinatorRuntime<I> {
         let mut failures = FailureLog::default();
         loop {
             let seen = self.changed.generation();
-            let mut wanted = self.owned(Level::GROUPS);
+            let mut wanted = self.owned();
             wanted.retain(|claim| !self.is_claimed(*claim));
             if wanted.is_empty() {
                 failures = FailureLog::default();
@@ -128,7 +119,7 @@ impl<I: Io> CoordinatorRuntime<I> {
         let mut failures = FailureLog::default();
         loop {
             let seen = self.changed.generation();
-            let mut wanted = self.owned(M::LEVEL);
+            let mut wanted = self.owned();
             machine.retain(&wanted);
             wanted.retain(|claim| self.is_claimed(*claim) && !machine.is_loaded(*claim));
             if wanted.is_empty() {

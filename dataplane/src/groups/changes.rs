@@ -122,48 +122,6 @@ pub(super) fn commit_action(commit: Commit) -> GroupAction {
     }
 }
 
-/// Makes a change with the calls that exist below feature level 5.
-pub(super) async fn make_without_claim<I: Io>(
-    peers: &Peers<I>,
-    group: String,
-    coordinator_epoch: i32,
-    change: Change,
-) -> Result<(), ControlError> {
-    let results = match change {
-        Change::Commit(Commit {
-            sender, offsets, ..
-        }) => {
-            let commits = offsets.into_iter().map(|one| OffsetCommit {
-                group: group.clone(),
-                topic: one.topic,
-                partition: one.partition,
-                offset: one.offset,
-                leader_epoch: one.leader_epoch,
-                metadata: one.metadata,
-                timestamp_ms: one.timestamp_ms,
-                coordinator_epoch,
-                generation: sender.generation,
-                retention_ms: one.retention_ms,
-            });
-            let commits = commits.collect();
-            peers.call_controller(CommitOffsets { commits }).await
-        }
-        Change::DeleteOffsets(partitions) => {
-            let call = DeleteOffsets {
-                group,
-                coordinator_epoch,
-                partitions,
-            };
-            peers.call_controller(call).await
-        }
-        Change::Delete => {
-            let groups = vec![(group, coordinator_epoch)];
-            peers.call_controller(DeleteGroups { groups }).await
-        }
-    };
-    results?.into_iter().collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

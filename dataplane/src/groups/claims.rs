@@ -1,4 +1,4 @@
-//! Loads the groups of the coordinator shards that this broker has claimed. Below feature level 5 nothing is stored or loaded.
+//! Loads the groups of the coordinator shards that this broker has claimed.
 
 use super::coordinator::Coordinator;
 use crate::coordination::runtime::StateMachine;
@@ -9,16 +9,13 @@ use control_api::calls::{LoadGroupPage, LoadGroups};
 use control_api::groups::parts::PageStart;
 use control_api::groups::{CoordinatorClaim, StoredGroup};
 use control_api::image::coordinator_shard;
-use control_api::level::Level;
 use control_api::message::ControlError;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
 impl<I: Io> StateMachine for Coordinator<I> {
     const NAME: &'static str = "consumer groups";
-    const LEVEL: Level = Level::GROUPS;
 
-    /// It checks each group against the metadata, because groups also exist below [`Self::LEVEL`].
     fn retain(self: &Rc<Self>, _owned: &[CoordinatorClaim]) {
         self.let_go();
     }
@@ -29,14 +26,9 @@ impl<I: Io> StateMachine for Coordinator<I> {
 
     async fn load(self: &Rc<Self>, claims: &[CoordinatorClaim]) -> Result<(), ControlError> {
         let epochs: BTreeMap<u32, i32> = claims.iter().map(|one| (one.shard, one.epoch)).collect();
-        // Groups that are already in memory date from before the feature level was raised, and were never stored.
-        let unstored = self.names(|name| epochs.contains_key(&coordinator_shard(name)));
-        let (peers, shards) = (&self.peers, Vec::from_iter(epochs.keys().copied()));
+        let shards = Vec::from_iter(epochs.keys().copied());
         // A group's sessions start when it is installed, so all groups are read first.
-        let groups = match self.metadata.image().feature_level >= Level::SECTIONS {
-            true => load_pages(peers, &shards).await?,
-            false => load_whole_groups(peers, &shards).await?,
-        };
+        let groups = load_pages(&self.peers, &shards).await?;
         let mut pace = Pace::default();
         for group in groups {
             pace.step().await;
@@ -45,7 +37,6 @@ impl<I: Io> StateMachine for Coordinator<I> {
             }
         }
         self.loaded.borrow_mut().extend(epochs);
-        self.store_all(unstored);
         Ok(())
     }
 }
@@ -64,19 +55,4 @@ async fn load_pages<I: Io>(
         next = page.append_to(&mut groups);
     }
     Ok(groups)
-}
-
-async fn load_whole_groups<I: Io>(
-    peers: &Peers<I>,
-    shards: &[u32],
-) -> Result<Vec<StoredGroup>, ControlError> {
-    let mut groups: Vec<StoredGroup> = Vec::new();
-    loop {
-        let (shards, after) = (shards.to_vec(), groups.last().map(|last| last.name.clone()));
-        let page = peers.call_controller(LoadGroups { shards, after }).await?;
-        if page.is_empty() {
-            return Ok(groups);
-        }
-        groups.extend(page);
-    }
 }

@@ -283,16 +283,6 @@ impl<I: Io> Coordinator<I> {
         meant.cloned().collect()
     }
 
-    pub(super) fn store_all(self: &Rc<Self>, names: Vec<Rc<str>>) {
-        for name in names {
-            self.step_known(&name, |group, _| match group {
-                Group::Classic(classic) => classic.store(),
-                // None was there before it could be stored.
-                Group::Consumer(_) | Group::Roster(_) => {}
-            });
-        }
-    }
-
     /// As [`Coordinator::step`], for what may make the group larger.
     fn with_room(
         self: &Rc<Self>,
@@ -504,9 +494,10 @@ impl<I: Io> Coordinator<I> {
     fn epoch(&self, name: &str) -> Result<i32, ErrorCode> {
         let epoch = self.owned(name)?;
         let is_loaded = self.loaded.borrow().get(&coordinator_shard(name)) == Some(&epoch);
-        match self.takes_changes() && !is_loaded {
-            true => Err(ErrorCode::CoordinatorLoadInProgress),
-            false => Ok(epoch),
+        if is_loaded {
+            Ok(epoch)
+        } else {
+            Err(ErrorCode::CoordinatorLoadInProgress)
         }
     }
 

@@ -6,7 +6,6 @@ use crate::partition::placement::routes::PartitionKey;
 use crate::shard::{Shard, log_sizes};
 use control_api::calls::ReportLogEnds;
 use control_api::groups::LogEnd;
-use control_api::level::Level;
 use std::rc::Rc;
 
 const PAUSE_MS: u64 = 5_000;
@@ -19,9 +18,6 @@ pub(crate) async fn report<I: Io>(shard: Rc<Shard<I>>) {
             .io
             .sleep_until(shard.io.now().after_ms(PAUSE_MS))
             .await;
-        if shard.image().feature_level < Level::GROUPS {
-            continue;
-        }
         for ends in log_sizes::ends_led_here(&shard).chunks(PARTITIONS_PER_REPORT) {
             let entries = ends.iter().map(|(key, end)| entry(&shard, *key, *end));
             let request = ReportLogEnds(entries.collect());

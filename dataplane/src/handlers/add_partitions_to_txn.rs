@@ -113,15 +113,15 @@ async fn add<'a, I: Io>(
         true => transactions::authorize(&context.access, transaction.transactional_id),
         false => Ok(()),
     };
-    let enabled = transactions::check_enabled(services);
+    let current = transactions::check_current(services);
     let image = services.image();
     let mut topics = Vec::with_capacity(transaction.topics.len());
-    let (mut valid, mut is_valid) = (BTreeSet::new(), allowed.and(enabled).is_ok());
+    let (mut valid, mut is_valid) = (BTreeSet::new(), allowed.and(current).is_ok());
     for topic in &transaction.topics {
         pace.step().await;
         let may_write = || (context.access).may(Operation::Write, ResourceType::Topic, topic.name);
         let allowed = allowed.and_then(|()| match !is_producer || may_write() {
-            true => enabled,
+            true => current,
             false => Err(ErrorCode::TopicAuthorizationFailed),
         });
         let mut checked = Vec::with_capacity(topic.partitions.len());

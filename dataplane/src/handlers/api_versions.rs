@@ -129,7 +129,7 @@ fn features(
             max_version: TRANSACTION_VERSION,
         });
     }
-    if level >= Level::TRANSACTIONS {
+    if known {
         finalized.push(FinalizedFeatureKey {
             name: TRANSACTION_FEATURE,
             max_version_level: TRANSACTION_VERSION,
@@ -172,15 +172,15 @@ mod tests {
     }
 
     #[test]
-    fn the_transaction_version_is_finalized_from_its_feature_level_on() {
+    fn the_transaction_version_is_finalized_once_the_feature_level_is_known() {
         let finalized = |level| {
             let mut all = features(level, 3).1.into_iter();
             all.find(|it| it.name == TRANSACTION_FEATURE)
                 .map(|it| it.max_version_level)
         };
-        assert_eq!(finalized(Level(Level::TRANSACTIONS.0 - 1)), None);
-        assert_eq!(finalized(Level::TRANSACTIONS), Some(2));
-        let supported = |version| features(Level::TRANSACTIONS, version).0;
+        assert_eq!(finalized(Level::default()), None);
+        assert_eq!(finalized(Level::NEWEST), Some(2));
+        let supported = |version| features(Level::NEWEST, version).0;
         assert!(supported(3).iter().all(|it| it.min_version > 0));
         assert!(supported(4).iter().any(|it| it.name == TRANSACTION_FEATURE));
     }

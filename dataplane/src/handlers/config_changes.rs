@@ -86,7 +86,10 @@ pub(super) async fn alter<I: Io>(
             config_resources::BROKER => Refusal::without_words(denial.code),
             _ => denial,
         })?;
-        for operation in operations.iter().filter(|_| kind == config_resources::TOPIC) {
+        for operation in operations
+            .iter()
+            .filter(|_| kind == config_resources::TOPIC)
+        {
             if let ConfigOperation::Set(name, value) = operation {
                 admin::check_store(shard, name, value)?;
             }
@@ -98,10 +101,6 @@ pub(super) async fn alter<I: Io>(
         if matches!(resource, Ok(ConfigResource::Broker(Some(_)))) {
             check_cordoned_log_dirs(&shard.data, &operations)?;
             check_min_isr(&operations)?;
-        }
-        if kind == config_resources::GROUP && image.feature_level < Level::GROUP_CONFIGS {
-            let text = "Group configs require feature level 6. Upgrade all brokers and controllers, then raise the feature level.";
-            return Err(Refusal::new(ErrorCode::UnsupportedVersion, text));
         }
         Ok(ConfigChange {
             resource: resource?,

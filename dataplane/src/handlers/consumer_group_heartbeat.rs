@@ -225,10 +225,6 @@ async fn ask<I: Io>(
     is_regex_invalid: bool,
 ) -> BeatAnswer {
     Staleness::of_coordinator(services).check_coordinator()?;
-    // Before that nobody keeps who owns what.
-    if services.image().feature_level < Level::GROUPS {
-        return Err(ErrorCode::UnsupportedVersion);
-    }
     if request.member_epoch == 0 {
         super::groups::report_owner(services, context, request.group_id).await;
     }

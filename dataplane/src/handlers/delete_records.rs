@@ -140,10 +140,6 @@ async fn delete<I: Io>(
     if route.config.is_compact_only() || route.config.origin == Origin::Mirror {
         return Err(ErrorCode::PolicyViolation);
     }
-    let image = shard.image();
-    if image.feature_level < Level::GROUPS && has_followers(&image, key) {
-        return Err(ErrorCode::PolicyViolation);
-    }
     match place {
         Place::Here(_) => shard.partitions.delete_records(key, before, deadline).await,
         Place::There(other) => {
@@ -151,16 +147,6 @@ async fn delete<I: Io>(
             shard.peers.ask(other, ask).await.flatten()
         }
     }
-}
-
-/// Below feature level 5 followers are not told what was deleted: one that leads later would have it again.
-fn has_followers(image: &MetadataImage, key: PartitionKey) -> bool {
-    let topic = image.topics.get(&key.topic);
-    let number = usize::try_from(key.partition).ok();
-    let record = topic
-        .zip(number)
-        .and_then(|(topic, number)| topic.partitions.get(number));
-    record.is_some_and(|record| record.replicas.len() > 1)
 }
 
 #[cfg(test)]

@@ -67,7 +67,7 @@ pub(crate) async fn handle<I: Io>(
         successors: services.lease.successors().if_any(),
     };
     let page = page(&image, request, view, may_describe, &mut pace).await;
-    let eligible = eligible(services, &image, &page).await;
+    let eligible = eligible(&image, &page);
     let mut partitions = Vec::with_capacity(page.topics.len());
     for topic in &page.topics {
         pace.steps(1 + topic.partitions.len()).await;
@@ -105,41 +105,18 @@ pub(crate) async fn handle<I: Io>(
     .await
 }
 
-/// The eligible leader replicas. Below feature level 10 only the controllers know them. If they do not respond, the lists are empty,
-/// because Kafka's own client fails on a null list.
-async fn eligible<I: Io>(
-    services: &Services<I>,
-    image: &MetadataImage,
-    page: &Page<'_>,
-) -> BTreeMap<PartitionId, Vec<i32>> {
-    let topics = page.topics.iter();
-    let partitions = topics.flat_map(|topic| {
-        let some_are_away = topic.partitions.iter();
-        let some_are_away = some_are_away.filter(|one| one.in_sync.len() < one.replicas.len());
-        some_are_away.map(|one| (topic.id, one.number as u32))
+/// The eligible leader replicas of the partitions that have any.
+fn eligible(image: &MetadataImage, page: &Page<'_>) -> BTreeMap<PartitionId, Vec<i32>> {
+    let partitions = page.topics.iter().flat_map(|topic| {
+        let partitions = topic.partitions.iter();
+        let shrunk = partitions.filter(|it| it.in_sync.len() < it.replicas.len());
+        shrunk.map(|it| (topic.id, it.number as u32))
     });
-    let partitions: Vec<PartitionId> = partitions.collect();
-    if partitions.is_empty() || image.feature_level < Level::GROUPS {
-        return BTreeMap::new();
-    }
-    let found = match image.feature_level >= Level::REPLICA_STATE {
-        true => {
-            let states = partitions.iter().map(|it| image.replica_state(it.0, it.1));
-            let eligible = states.map(|state| state.map(|it| it.eligible.clone()));
-            eligible.map(Option::unwrap_or_default).collect()
-        }
-        false => {
-            let call = FindEligibleReplicas(partitions.clone());
-            services
-                .peers
-                .call_controller(call)
-                .await
-                .unwrap_or_default()
-        }
-    };
-    let ids = |brokers: Vec<BrokerId>| brokers.iter().map(|id| id.0).collect();
-    let found = found.into_iter().map(ids);
-    partitions.into_iter().zip(found).collect()
+    let found = partitions.filter_map(|(topic, number)| {
+        let brokers = &image.replica_state(topic, number)?.eligible;
+        Some(((topic, number), brokers.iter().map(|id| id.0).collect()))
+    });
+    found.collect()
 }
 
 async fn page<'a>(

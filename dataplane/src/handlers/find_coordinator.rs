@@ -1,7 +1,7 @@
 //! FindCoordinator: which broker coordinates a group or a transactional id.
 
+use super::admin;
 use super::leader_hints::Node;
-use super::{admin, transactions};
 use crate::coordination::ownership;
 use crate::io::{Gather, Io};
 use crate::request::access::Access;
@@ -21,13 +21,6 @@ use wire::{Array, ErrorCode};
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 const SHARE: i8 = 2;
-
-const NO_TRANSACTIONS: &str =
-    "Transactions are not available on this cluster. Raise its feature level to enable them.";
-
-/// In this version, the one that librdkafka speaks, a client asks again without end after any error but one of authorization, and shows
-/// the message of that.
-const ASKS_ON_VERSION: i16 = 2;
 
 /// The first version that asks for several keys.
 const BATCHED_VERSION: i16 = 4;
@@ -52,13 +45,9 @@ pub(crate) async fn handle<I: Io>(
     let image = services.image();
     let (version, key_type) = (context.version(), request.key_type);
     let listener = &*context.peer.listener.name;
-    let is_disabled = transactions::check_enabled(services) == Err(ErrorCode::UnsupportedVersion);
     let find = |key| {
         let denied = denial(&context.access, version, key_type, key);
-        denied.unwrap_or_else(|| match key_type {
-            TRANSACTION if is_disabled => transactions_disabled(version, key),
-            _ => find(&image, listener, version, key_type, key),
-        })
+        denied.unwrap_or_else(|| find(&image, listener, version, key_type, key))
     };
     if version >= BATCHED_VERSION {
         let mut pace = Pace::default();
@@ -150,16 +139,6 @@ fn find<'a>(
     }
 }
 
-/// The response below the feature level of transactions.
-fn transactions_disabled(version: i16, key: &str) -> Coordinator<'_> {
-    let code = match version {
-        ASKS_ON_VERSION => ErrorCode::TransactionalIdAuthorizationFailed,
-        // The Java client shows the message, and others the code, which after an error of authorization would read as a missing permission.
-        _ => ErrorCode::UnsupportedVersion,
-    };
-    nowhere(key, code, NO_TRANSACTIONS)
-}
-
 fn nowhere<'a>(key: &'a str, code: ErrorCode, message: &'static str) -> Coordinator<'a> {
     Coordinator {
         key,
@@ -185,19 +164,6 @@ mod tests {
             for other in [2, 3, -1] {
                 assert_eq!(code(other), ErrorCode::InvalidRequest as i16);
             }
-        }
-    }
-
-    #[test]
-    fn below_the_feature_level_a_transactional_id_gets_an_error_that_no_client_retries() {
-        let found = |version| transactions_disabled(version, "id");
-        for version in 0..=6 {
-            let code = match version {
-                ASKS_ON_VERSION => ErrorCode::TransactionalIdAuthorizationFailed,
-                _ => ErrorCode::UnsupportedVersion,
-            };
-            assert_eq!(found(version).error_code, code as i16);
-            assert_eq!(found(version).error_message, Some(NO_TRANSACTIONS));
         }
     }
 

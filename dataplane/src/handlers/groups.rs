@@ -173,26 +173,6 @@ async fn summarize<I: Io>(
     names: Vec<String>,
 ) -> Vec<Result<GroupSummary, ErrorCode>> {
     let (count, groups) = (names.len(), names.clone());
-    if services.image().feature_level < Level::GROUPS {
-        let known = services
-            .peers
-            .call_controller_batch(FindGroups { groups })
-            .await;
-        let summary = |name| GroupSummary {
-            name,
-            offsets: 0,
-            is_consumer: false,
-            protocol_type: None,
-            members: 0,
-        };
-        let known = known
-            .into_iter()
-            .map(|result| result.map_err(|error| error_code(&error)));
-        let known = known.zip(names);
-        return known
-            .map(|(known, name)| known.map(|()| summary(name)))
-            .collect();
-    }
     let known = match services
         .peers
         .call_controller(SummarizeGroups { groups })

@@ -105,11 +105,7 @@ async fn list<I: Io>(
     pace: &mut Pace,
 ) -> Result<Vec<Entry>, ErrorCode> {
     let (mut entries, mut bytes) = (Vec::new(), 0);
-    match transactions::check_enabled(services) {
-        // Below the feature level there are no transactional ids.
-        Err(ErrorCode::UnsupportedVersion) => return Ok(entries),
-        enabled => enabled?,
-    }
+    transactions::check_current(services)?;
     let kind = ResourceType::TransactionalId;
     for home in (0..services.peers.count()).map(ShardId) {
         let mut after = None;

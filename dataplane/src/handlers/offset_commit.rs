@@ -120,8 +120,7 @@ pub(crate) async fn handle<I: Io>(
         topics,
     };
     let bytes = response.bytes() + commit_bytes(request, &commits);
-    // Below that level, concurrent commits may reach the controllers in any order.
-    let may_pipeline = bytes <= PIPELINED_BYTES_MAX && image.feature_level >= Level::GROUPS;
+    let may_pipeline = bytes <= PIPELINED_BYTES_MAX;
     const {
         assert!(
             PIPELINED_BYTES_MAX < COMMIT_BYTES_MAX,

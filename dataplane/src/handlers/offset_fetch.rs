@@ -267,7 +267,7 @@ async fn fetch<I: Io>(
         may_know?;
     }
     let (group, which) = (wanted.group, selection(image, wanted, pace).await);
-    if require_stable && image.feature_level >= Level::TRANSACTIONS {
+    if require_stable {
         return fetch_stable(services, group, which, pace).await;
     }
     Ok(StableOffsets {

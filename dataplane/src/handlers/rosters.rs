@@ -14,7 +14,6 @@ use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::calls::DescribeShares;
 use control_api::groups::roster::{Roster, RosterKind};
-use control_api::level::Level;
 use control_api::security::acl::{Operation, ResourceType};
 use control_api::share::{PartitionId, ShareReset, ShareSummary};
 use std::collections::{BTreeMap, BTreeSet};
@@ -159,9 +158,6 @@ pub(super) async fn share_summaries<I: Io>(
     services: &Services<I>,
     group: &str,
 ) -> Result<BTreeMap<PartitionId, ShareSummary>, ErrorCode> {
-    if services.with_image(|image| image.feature_level) < Level::SHARE_GROUPS {
-        return Err(ErrorCode::UnsupportedVersion);
-    }
     let mut summaries = BTreeMap::new();
     while group.len() <= groups::NAME_BYTES_MAX {
         let call = DescribeShares {

@@ -11,7 +11,6 @@ use crate::task::pace::Pace;
 use control_api::calls::{self, Call};
 use control_api::frame::REQUEST_BYTES_MAX;
 use control_api::image::MetadataImage;
-use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::security::SecurityImage;
 
@@ -55,10 +54,6 @@ pub(super) async fn valid_items<I: Io, T: Item>(
     services: &Services<I>,
     planned: &[Result<T, Refusal>],
 ) -> Result<Vec<T>, Refusal> {
-    if services.image().feature_level < Level::SECURITY {
-        Staleness::of(services).check_admin()?;
-        return Err(ControlError::UnsupportedVersion.into());
-    }
     let (mut items, mut bytes, mut pace) = (Vec::new(), ITEM_OVERHEAD_BYTES, Pace::default());
     for item in planned.iter().flatten() {
         bytes += item.bytes() + ITEM_OVERHEAD_BYTES;

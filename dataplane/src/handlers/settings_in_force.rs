@@ -9,7 +9,6 @@ use crate::shard::Shard;
 use crate::task::select;
 use control_api::calls::DescribeSettings;
 use control_api::image::COORDINATOR_SHARDS;
-use control_api::level::Level;
 use control_api::message::BROKER_HEARTBEAT;
 use std::collections::BTreeMap;
 
@@ -48,7 +47,7 @@ pub fn built_in(request_bytes_max: usize) -> BTreeMap<String, String> {
     BTreeMap::from(built_in.map(|(name, value)| (name.to_owned(), value)))
 }
 
-/// The controllers' settings are missing below feature level 9 and while no controller answers.
+/// The controllers' settings are missing  while no controller answers.
 pub(super) async fn collect<I: Io>(shard: &Shard<I>) -> BTreeMap<String, String> {
     let mut values = built_in(shard.budgets.frame);
     if shard.partitions.remote.store.is_configured() {
@@ -58,12 +57,10 @@ pub(super) async fn collect<I: Io>(shard: &Shard<I>) -> BTreeMap<String, String>
         );
     }
     values.extend(shard.security.described.clone());
-    if shard.image().feature_level >= Level::SECTIONS {
-        let deadline = shard.io.now().after_ms(CONTROLLER_WAIT_MS);
-        let asking = shard.peers.call_controller(DescribeSettings);
-        if let Some(Ok(settings)) = select::until(&shard.io, deadline, asking).await {
-            values.extend(settings);
-        }
+    let deadline = shard.io.now().after_ms(CONTROLLER_WAIT_MS);
+    let asking = shard.peers.call_controller(DescribeSettings);
+    if let Some(Ok(settings)) = select::until(&shard.io, deadline, asking).await {
+        values.extend(settings);
     }
     values
 }

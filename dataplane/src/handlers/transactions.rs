@@ -6,7 +6,6 @@ use crate::io::Io;
 use crate::messages::transaction::{CoordinatorAnswer, CoordinatorRequest, CoordinatorResponse};
 use crate::request::access::Access;
 use crate::shard::services::Services;
-use control_api::level::Level;
 use control_api::security::acl::{Operation, ResourceType};
 use control_api::transactions::calls::{AdmitRequest, Admitted};
 use wire::ErrorCode;
@@ -23,21 +22,9 @@ pub(super) fn authorize(access: &Access<'_>, transactional_id: &str) -> Result<(
     }
 }
 
-/// Checks that the cluster's feature level includes transactions.
-pub(super) fn check_enabled<I: Io>(services: &Services<I>) -> Result<(), ErrorCode> {
-    Staleness::of_coordinator(services).check_coordinator()?;
-    check_level(services.with_image(|image| image.feature_level))
-}
-
-fn check_level(level: Level) -> Result<(), ErrorCode> {
-    if level >= Level::TRANSACTIONS {
-        Ok(())
-    } else if level == Level::default() {
-        // The controllers of a new cluster have not set a level yet.
-        Err(ErrorCode::CoordinatorLoadInProgress)
-    } else {
-        Err(ErrorCode::UnsupportedVersion)
-    }
+/// Checks that this broker's metadata is recent enough to say what it coordinates.
+pub(super) fn check_current<I: Io>(services: &Services<I>) -> Result<(), ErrorCode> {
+    Staleness::of_coordinator(services).check_coordinator()
 }
 
 /// Sends a request to the shard that coordinates the transactional id, if this broker does.
@@ -49,7 +36,7 @@ pub(super) async fn ask<I: Io>(
     if transactional_id.is_empty() {
         return Err(ErrorCode::InvalidRequest);
     }
-    check_enabled(services)?;
+    check_current(services)?;
     services.with_image(|image| check_coordinator(image, services.broker, transactional_id))?;
     let home = home_of(transactional_id, services.peers.count());
     services
@@ -74,18 +61,4 @@ pub(super) async fn admit<I: Io>(
         return Err(UNEXPECTED_RESPONSE);
     };
     Ok(admitted)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_known_lower_level_refuses_transactions_for_good() {
-        let lower = Level(Level::TRANSACTIONS.0 - 1);
-        assert_eq!(check_level(Level::TRANSACTIONS), Ok(()));
-        assert_eq!(check_level(lower), Err(ErrorCode::UnsupportedVersion));
-        let retriable = Err(ErrorCode::CoordinatorLoadInProgress);
-        assert_eq!(check_level(Level::default()), retriable);
-    }
 }

@@ -41,7 +41,7 @@ pub(crate) async fn handle<I: Io>(
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
     let version = context.version();
-    let allowed = authorize(context, request).and_then(|()| transactions::check_enabled(services));
+    let allowed = authorize(context, request).and_then(|()| transactions::check_current(services));
     let image = services.image();
     let timestamp_ms = services.io.clock().latest_ms;
     let (mut commits, mut topics) = (Vec::new(), Vec::new());

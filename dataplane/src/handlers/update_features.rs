@@ -101,13 +101,12 @@ fn wanted(current: Level, update: &FeatureUpdateKey<'_>, version: i16) -> Result
         Err(Refusal::new(ErrorCode::InvalidUpdateVersion, text))
     };
     if update.feature == TRANSACTION_FEATURE {
-        let enabled_at = Level::TRANSACTIONS;
-        return match current >= enabled_at && update.max_version_level == TRANSACTION_VERSION {
-            true => Ok(current),
-            false => refuse(&format!(
-                "The feature cannot be set directly. It is {TRANSACTION_VERSION} when {FEATURE_NAME} is {} or higher.",
-                enabled_at.0
-            )),
+        return if update.max_version_level == TRANSACTION_VERSION {
+            Ok(current)
+        } else {
+            refuse(&format!(
+                "The feature cannot be changed. It is {TRANSACTION_VERSION}."
+            ))
         };
     }
     if update.feature != FEATURE_NAME {
@@ -169,10 +168,9 @@ mod tests {
             };
             wanted(current, &update, 1).ok()
         };
-        assert_eq!(accepted(Level::TRANSACTIONS, 2), Some(Level::TRANSACTIONS));
-        assert_eq!(accepted(Level(Level::TRANSACTIONS.0 - 1), 2), None);
+        assert_eq!(accepted(Level::NEWEST, 2), Some(Level::NEWEST));
         for other in [0, 1, 3] {
-            assert_eq!(accepted(Level::TRANSACTIONS, other), None);
+            assert_eq!(accepted(Level::NEWEST, other), None);
         }
     }
 

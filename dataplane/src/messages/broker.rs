@@ -6,7 +6,7 @@ use control_api::transactions::calls::{AdmitRequest, Admitted, MarkerSafety, Wri
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::backup::{BackupRequest, BackupResponse};
-use crate::compat;
+use super::compat;
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum BrokerRequest {
@@ -62,7 +62,7 @@ impl ProbeResponse {
         if let BrokerResponse::Probed(probed) = response {
             return Some(probed);
         }
-        compat::probe::upgrade(response)
+        compat::upgrade(response)
     }
 }
 
@@ -87,5 +87,5 @@ control_api::formats! {
         181 Backup(BackupResponse),
         179 Probed(ProbeResponse),
     }
-    below 12 write compat::probe::downgrade;
+    below 12 write compat::downgrade;
 }

@@ -340,7 +340,7 @@ mod tests {
             partitions,
             ..Catalog::default()
         };
-        check_golden(1, Level::BACKUP, &catalog);
+        check_golden(1, Level::SERVING_MIN, &catalog);
         let (source, loaded) = (TopicId([3; 16]), TopicId([4; 16]));
         catalog.lost.push(LostCopy {
             partition: (source, 2),

@@ -121,7 +121,7 @@ mod tests {
         let mut bytes = Vec::new();
         write(
             9,
-            &codec::encode_at(Level::TRANSACTIONS, &message),
+            &codec::encode_at(Level::SERVING_MIN, &message),
             &mut bytes,
         );
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();

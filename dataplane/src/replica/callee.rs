@@ -127,9 +127,9 @@ impl<I: Io> Callee<I> {
         });
     }
 
-    /// A call shows that the cluster has transactions, even if this broker's metadata is behind.
+    /// A call shows that the cluster is serving, even if this broker has no metadata yet.
     fn level(&self) -> Level {
-        (self.shard).with_image(|image| image.feature_level.max(Level::TRANSACTIONS))
+        (self.shard).with_image(|image| image.feature_level.max(Level::SERVING_MIN))
     }
 }
 

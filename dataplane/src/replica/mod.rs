@@ -21,7 +21,6 @@ pub mod cause;
 mod connect;
 pub mod dial;
 pub mod divergence;
-mod eligibility;
 pub mod failures;
 mod followed;
 pub mod follower;

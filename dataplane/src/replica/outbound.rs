@@ -8,7 +8,6 @@ const BUNDLED_RECORD_BYTES_MAX: usize = BUNDLE_BYTES_MAX / 4;
 
 pub(super) struct Outbound {
     message: Gather,
-    may_bundle: bool,
     /// The inline bytes before this position are in the message's parts.
     listed: usize,
     bundle: Option<OpenBundle>,
@@ -22,12 +21,11 @@ struct OpenBundle {
 
 impl Outbound {
     /// Reuses the memory of an earlier message, and starts with the frames that are encoded in `first`.
-    pub(super) fn new(mut message: Gather, first: &mut Vec<u8>, may_bundle: bool) -> Outbound {
+    pub(super) fn new(mut message: Gather, first: &mut Vec<u8>) -> Outbound {
         message.clear();
         message.inline.append(first);
         Outbound {
             message,
-            may_bundle,
             listed: 0,
             bundle: None,
         }
@@ -45,8 +43,7 @@ impl Outbound {
         slices: impl IntoIterator<Item = Slice>,
         bytes: usize,
     ) {
-        let is_bundled =
-            self.may_bundle && frame.may_be_bundled() && bytes <= BUNDLED_RECORD_BYTES_MAX;
+        let is_bundled = frame.may_be_bundled() && bytes <= BUNDLED_RECORD_BYTES_MAX;
         if !is_bundled || self.bundle_bytes() + bytes > BUNDLE_BYTES_MAX {
             self.end_bundle();
         }
@@ -119,8 +116,8 @@ mod tests {
         outbound.add_with_records(&frame, vec![buffer.slice(0..bytes)], bytes);
     }
 
-    fn outbound(may_bundle: bool) -> Outbound {
-        Outbound::new(Gather::default(), &mut Vec::new(), may_bundle)
+    fn outbound() -> Outbound {
+        Outbound::new(Gather::default(), &mut Vec::new())
     }
 
     fn encoded(outbound: Outbound) -> Vec<u8> {
@@ -151,39 +148,22 @@ mod tests {
     }
 
     #[test]
-    fn small_frames_are_bundled_in_order_and_only_where_the_follower_understands_it() {
-        for (may_bundle, expected) in [
-            (
-                true,
-                vec![vec![1, 2, 3], vec![4], vec![5], vec![6], vec![7]],
-            ),
-            (false, (1..=7).map(|slot| vec![slot]).collect()),
-        ] {
-            let mut outbound = outbound(may_bundle);
-            append(&mut outbound, 1, 100);
-            outbound.add(&progress(2));
-            append(&mut outbound, 3, 100);
-            append(&mut outbound, 4, BUNDLED_RECORD_BYTES_MAX + 1);
-            outbound.add(&progress(5));
-            outbound.add(&ToFollower::Close { slot: Slot(6) });
-            append(&mut outbound, 7, 1);
-            assert_eq!(slots(&encoded(outbound)), Ok(expected));
-        }
-    }
-
-    #[test]
-    fn a_bundle_with_an_older_leaders_round_mark_is_read_like_any_other() {
-        let mut outbound = outbound(true);
-        outbound.add(&progress(1));
+    fn small_frames_are_bundled_in_order() {
+        let mut outbound = outbound();
+        append(&mut outbound, 1, 100);
         outbound.add(&progress(2));
-        let mut stream = encoded(outbound);
-        assert_eq!(std::mem::replace(&mut stream[4], 12), 11);
-        assert_eq!(slots(&stream), Ok(vec![vec![1, 2]]));
+        append(&mut outbound, 3, 100);
+        append(&mut outbound, 4, BUNDLED_RECORD_BYTES_MAX + 1);
+        outbound.add(&progress(5));
+        outbound.add(&ToFollower::Close { slot: Slot(6) });
+        append(&mut outbound, 7, 1);
+        let expected = vec![vec![1, 2, 3], vec![4], vec![5], vec![6], vec![7]];
+        assert_eq!(slots(&encoded(outbound)), Ok(expected));
     }
 
     #[test]
     fn a_full_bundle_is_followed_by_another() {
-        let mut outbound = outbound(true);
+        let mut outbound = outbound();
         (0..5).for_each(|slot| append(&mut outbound, slot, BUNDLED_RECORD_BYTES_MAX));
         assert_eq!(
             slots(&encoded(outbound)),
@@ -196,7 +176,7 @@ mod tests {
         let golden = b"\0\0\0\x25\x0b\
             \0\0\0\x0f\x03\0\0\0\x01\0\0\0\0\0\0\0\x07\x01\x01\
             \0\0\0\x0d\x04\0\0\0\x02\0\0\0\0\0\0\0\x07";
-        let mut outbound = outbound(true);
+        let mut outbound = outbound();
         append(&mut outbound, 1, 2);
         outbound.add(&progress(2));
         assert_eq!(encoded(outbound), golden);

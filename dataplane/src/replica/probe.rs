@@ -11,7 +11,6 @@ use control_api::codec;
 use control_api::ids::{BrokerId, RegisteredBroker, TopicId};
 use control_api::image::MetadataImage;
 use control_api::isolation::is_majority;
-use control_api::level::Level;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
@@ -100,9 +99,6 @@ struct Fenced {
 async fn probe_all<I: Io>(services: &Services<I>, asked_at: Instant) -> Option<Fenced> {
     let image = services.image();
     let own = image.brokers.get(&services.broker)?;
-    if image.feature_level < Level::PARTIAL_FAILURES {
-        return None;
-    }
     let topics = led_topics(&image, own.id);
     let request = BrokerRequest::Probe {
         broker: RegisteredBroker {

@@ -180,8 +180,6 @@ const REPAIR: u8 = 8;
 const CLEANING: u8 = 9;
 const BEGIN_WITH_PRODUCERS: u8 = 10;
 const BUNDLE: u8 = 11;
-/// Only older leaders send it. It has the layout of `BUNDLE`.
-const ROUND_BUNDLE: u8 = 12;
 const RESEND_TO_LEADER: u8 = 13;
 const ARRIVALS: u8 = 14;
 const OPENED: u8 = 65;
@@ -262,7 +260,7 @@ impl<'a> Frames<'a> {
     pub(super) fn new(reader: Reader<'a>) -> Frames<'a> {
         let mut content = reader.clone();
         let kind = content.read_u8();
-        let is_bundle = matches!(kind, Ok(BUNDLE | ROUND_BUNDLE));
+        let is_bundle = matches!(kind, Ok(BUNDLE));
         Frames {
             reader: if is_bundle { content } else { reader },
             is_bundle,

@@ -9,7 +9,6 @@ use std::io;
 use std::rc::Rc;
 
 use control_api::ids::LeaderEpoch;
-use control_api::level::Level;
 use foldhash::HashMap;
 use smallvec::SmallVec;
 use wire::{Reader, Scratch};
@@ -56,8 +55,6 @@ struct Receiver<I: Io> {
     news: Rc<News>,
     /// Encoded answers that wait to be sent.
     answers: RefCell<Vec<u8>>,
-    /// Of which partitions it was said that they keep what their leader lacks.
-    kept: RefCell<BTreeSet<PartitionKey>>,
     repair_lines: LogLimit,
 }
 
@@ -68,7 +65,6 @@ pub(super) async fn run<I: Io>(shard: &Rc<Shard<I>>, link: &Link<I>) -> StreamEr
         slots: RefCell::default(),
         news: Rc::default(),
         answers: RefCell::default(),
-        kept: RefCell::default(),
         repair_lines: LogLimit::default(),
     };
     let telling = async { Ok(receiver.tell(link).await?) };
@@ -262,8 +258,7 @@ impl<I: Io> Receiver<I> {
             log_start: partition.log_start(),
             log_end: partition.log_end(),
             epochs: partition.epochs(),
-            lacks_prefix: partition.completeness().lacks_prefix()
-                && self.shard.image().feature_level >= Level::REPLICA_REPORTS,
+            lacks_prefix: partition.completeness().lacks_prefix(),
         });
         let followed = Followed::new(key, partition, following, subscription);
         self.slots.borrow_mut().insert(slot, Rc::new(followed));
@@ -285,7 +280,7 @@ impl<I: Io> Receiver<I> {
         let (identity, high_watermark) = (partition.identity(), partition.high_watermark());
         let loses_committed = partition.truncation_guard().holds_committed_from(to);
         if loses_committed {
-            self.may_lose_committed(followed, to)?;
+            self.may_lose_committed(followed)?;
         }
         let kept = if restart.is_some() { Offset(0) } else { to };
         if to < high_watermark && !partition.truncation_guard().lower_stored_watermark(kept) {
@@ -295,10 +290,7 @@ impl<I: Io> Receiver<I> {
             tracing::warn!(partition = %identity, %to, %high_watermark, "truncating committed records that the leader lacks");
             (self.shard.metrics.families.replicas.cuts_below_watermark).inc();
         }
-        // Below this level the replica may still be in the ISR, where it must not be empty.
-        if self.shard.image().feature_level >= Level::REPLICA_REPORTS
-            && followed.done(partition.follower().discard_if_prefix_is_lost().await)?
-        {
+        if followed.done(partition.follower().discard_if_prefix_is_lost().await)? {
             return Err(Refusal::NotYet);
         }
         match partition.truncation_guard().must_copy_again(to) {
@@ -337,36 +329,19 @@ impl<I: Io> Receiver<I> {
     }
 
     /// Whether the follower may remove committed records that the leader lacks. They may be the only copy.
-    fn may_lose_committed(&self, followed: &Followed<I>, to: Offset) -> Result<(), Refusal> {
+    fn may_lose_committed(&self, followed: &Followed<I>) -> Result<(), Refusal> {
         let partition = &followed.partition;
         let topic = self.shard.partitions.topic_with_id(followed.key.topic);
-        let level = self.shard.image().feature_level;
-        // Where hand-overs exist, the leader gets its chance to make one first.
-        let has_waited =
-            level < Level::REPLICA_REPORTS || partition.truncation_guard().is_diverged();
+        // The leader gets its chance to hand the partition over first.
+        let has_waited = partition.truncation_guard().is_diverged();
         if has_waited && topic.is_some_and(|topic| topic.config.unclean_leader_election_enable) {
             return Ok(());
         }
-        if level >= Level::REPLICA_REPORTS {
-            return match partition.truncation_guard().may_lose_committed() {
-                Permission::Granted => Ok(()),
-                Permission::Pending => Err(Refusal::NotYet),
-                Permission::Denied => Err(Refusal::Committed),
-            };
+        match partition.truncation_guard().may_lose_committed() {
+            Permission::Granted => Ok(()),
+            Permission::Pending => Err(Refusal::NotYet),
+            Permission::Denied => Err(Refusal::Committed),
         }
-        // At levels 4 to 7 the controllers run unclean elections without recording them, so any leader they elected counts.
-        if level >= Level::DISKS || partition.write_caching() {
-            return Ok(());
-        }
-        if self.kept.borrow_mut().insert(followed.key) {
-            let seen = partition.high_watermark();
-            tracing::error!(
-                partition = %partition.identity(), %to, high_watermark = %seen,
-                "the leader lacks acknowledged records that this replica holds; the replica keeps them and stops replicating. Set \
-                 `unclean.leader.election.enable=true` on the topic to discard them"
-            );
-        }
-        Err(Refusal::Failed)
     }
 
     /// The logs are the same up to `log_end`.
@@ -377,9 +352,7 @@ impl<I: Io> Receiver<I> {
         invariants::acknowledging(&followed.partition, stored);
         following.agree(stored);
         followed.partition.follower().agreed_with_leader();
-        if self.shard.image().feature_level >= Level::RECOVERY {
-            (followed.partition.completeness()).note_valid_in(followed.partition.epoch());
-        }
+        (followed.partition.completeness()).note_valid_in(followed.partition.epoch());
         followed.following.set(following);
         self.answer(&ToLeader::Ready {
             slot,
@@ -391,8 +364,7 @@ impl<I: Io> Receiver<I> {
 
     fn repair_request(&self, followed: &Followed<I>) -> Option<Offset> {
         let from = (followed.repair).request(&followed.partition, &self.shard.io)?;
-        let is_understood = self.shard.image().feature_level >= Level::REPLICA_REPORTS;
-        (is_understood && followed.check_append().is_ok()).then_some(from)
+        followed.check_append().is_ok().then_some(from)
     }
 
     fn close(&self, slot: Slot) {
@@ -403,8 +375,7 @@ impl<I: Io> Receiver<I> {
     #[cold]
     fn write_new_leader(&self, slot: Slot, key: PartitionKey, bytes: &mut Vec<u8>) {
         let image = self.shard.image();
-        if image.feature_level >= Level::PARTIAL_FAILURES
-            && let Some(topic) = image.topics.get(&key.topic)
+        if let Some(topic) = image.topics.get(&key.topic)
             && let Some(record) = topic.partitions.get(key.partition as usize)
             && let Some(broker) = record.leader
         {

@@ -19,7 +19,6 @@ use smallvec::SmallVec;
 use wire::{Reader, Records, Scratch};
 
 use super::divergence::History;
-use super::eligibility::Eligibility;
 use super::invariants;
 use super::leader::{Feed, REFUSED_PAUSE_MS, Step};
 use super::link::Link;
@@ -85,8 +84,6 @@ pub struct Fed<I: Io> {
     resend_from: Cell<Option<Offset>>,
     /// The follower's log extends what this leader had at its election.
     is_extended: Cell<bool>,
-    has_logged_wait: Cell<bool>,
-    eligibility: Eligibility,
     repair: Repair,
     is_repairing: Cell<bool>,
 }
@@ -156,8 +153,6 @@ impl<I: Io> Sender<I> {
             refused_since: Cell::new(None),
             resend_from: Cell::new(None),
             is_extended: Cell::new(false),
-            has_logged_wait: Cell::new(false),
-            eligibility: Eligibility::default(),
             repair: Repair::default(),
             is_repairing: Cell::new(false),
         };
@@ -277,9 +272,7 @@ impl<I: Io> Sender<I> {
                 self.wait(seen).await;
                 continue;
             }
-            let may_bundle =
-                (self.shard).with_image(|it| it.feature_level >= Level::BUNDLED_FRAMES);
-            let mut message = Outbound::new(spent, &mut self.orders.borrow_mut(), may_bundle);
+            let mut message = Outbound::new(spent, &mut self.orders.borrow_mut());
             let (mut bytes, mut is_awaited) = (0, false);
             // What producers wait for is on its way before the disk is asked for what others lack.
             for turn in 0.. {
@@ -368,9 +361,7 @@ impl<I: Io> Sender<I> {
         }
         let high_watermark = partition.high_watermark();
         let log_start = partition.log_start();
-        if fed.feed.get().lacks_start(log_start)
-            && self.shard.image().feature_level >= Level::GROUPS
-        {
+        if fed.feed.get().lacks_start(log_start) {
             fed.change(|feed| feed.told_start(log_start));
             let (slot, before) = (fed.slot.get(), log_start);
             message.add(&ToFollower::Delete { slot, before });

@@ -7,7 +7,6 @@ use std::rc::Rc;
 
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
-use control_api::level::Level;
 use prometheus::IntGaugeVec;
 
 use super::leader::{Lags, Wanted};
@@ -227,9 +226,7 @@ impl<I: Io> SlowBrokers<I> {
 impl<I: Io> Review<'_, I> {
     /// Returns whether the leader is resigning until the next review.
     fn try_resigning(&self) -> bool {
-        if self.image.feature_level < Level::PARTIAL_FAILURES
-            || self.now > self.confirmed_at.after_ms(CONFIRMATION_AGE_MS_MAX)
-        {
+        if self.now > self.confirmed_at.after_ms(CONFIRMATION_AGE_MS_MAX) {
             return false;
         }
         let recent = self

@@ -12,7 +12,6 @@ use config_tables::topic_config::{REPLICA_SLOW_MS, broker_value};
 use control_api::calls::AlterPartitions;
 use control_api::ids::{BrokerId, Incarnation, LeaderEpoch, RegisteredBroker};
 use control_api::image::MetadataImage;
-use control_api::level::Level;
 use control_api::partitions::{InSyncChange, InSyncRefusal};
 
 use super::adding::AddingLookup;
@@ -283,8 +282,7 @@ impl<I: Io> Streams<I> {
                 led.lags.ineligible(member, self.shard.io.now());
             }
             if let InSyncRefusal::Ineligible(_) | InSyncRefusal::WithoutLeader = refusal {
-                let is_temporary = matches!(refusal, InSyncRefusal::Ineligible(_));
-                led.partition.refused(epoch, is_temporary);
+                led.partition.refused(epoch);
             }
         }
     }
@@ -319,11 +317,6 @@ impl<I: Io> Streams<I> {
                     partition_epoch,
                     in_sync: vec![self.connected_process(successor, &image)],
                 });
-                continue;
-            }
-            if image.feature_level >= Level::REPLICA_REPORTS
-                && partition.verification().awaits_followers()
-            {
                 continue;
             }
             let standing = Standing {
@@ -390,8 +383,7 @@ impl<I: Io> Streams<I> {
                     && !broker.shutting_down
                     && known.answered.borrow().get(&known.shard_of(*key))
                         == Some(&broker.incarnation)
-                    && (image.feature_level < Level::GROUPS
-                        || partition.deletion().has_followed_deletions(*id))
+                    && partition.deletion().has_followed_deletions(*id)
                     && (is_pressing || known.has_caught_up(now))
             };
             let joining = wanted.joining.iter().copied();

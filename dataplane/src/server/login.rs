@@ -5,7 +5,6 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use control_api::level::Level;
 use process_support::printable::Printable;
 use wire::ApiKey;
 
@@ -65,12 +64,8 @@ pub(super) fn is_open<I: Io>(client: &Client<I>) -> bool {
 fn has_metadata<I: Io>(client: &Client<I>) -> bool {
     let (shard, listener) = (&client.clients.shard, &client.peer.listener);
     let checks_access = listener.sasl.is_some() || shard.security.authorizer.is_some();
-    let is_advertised = || {
-        shard.with_image(|image| {
-            image.endpoint(shard.broker, &listener.name).is_some()
-                || shard.metadata.is_complete() && image.feature_level < Level::SECURITY
-        })
-    };
+    let is_advertised =
+        || shard.with_image(|image| image.endpoint(shard.broker, &listener.name).is_some());
     (shard.metadata.is_complete() || !checks_access)
         && (listener.name == DEFAULT_LISTENER || is_advertised())
 }

@@ -37,7 +37,7 @@ use crate::shard::mesh::Receiver;
 use crate::shard::message::{ControlMessage, Message};
 use crate::shard::{
     Shard, ShardParts, health, load_report, moves, reconcile, report, serve, slots, unflushed,
-    unverified, watermarks,
+    watermarks,
 };
 use crate::share::Shares;
 use crate::tiering;
@@ -192,7 +192,6 @@ impl<I: Io> Server<I> {
         let final_logs = FinalLogs::list(shard);
         let clean = closing::close_partitions(shard).await;
         let clean = closing::close_journal(shard).await && clean;
-        let clean = clean && unverified::record(shard).await;
         if clean {
             final_logs.report(shard).await;
         }

@@ -26,14 +26,6 @@ const APPEND_OVERHEAD_BYTES: usize = 256;
 /// The largest encoded Append.
 pub(crate) const APPEND_BYTES_MAX: usize = BATCH_BYTES_MAX + APPEND_OVERHEAD_BYTES;
 
-/// The largest batch that every broker accepts in an Append.
-pub(crate) fn batch_bytes_max(level: Level) -> usize {
-    match level >= Level::INTERNAL_BATCHES {
-        true => BATCH_BYTES_MAX,
-        false => BODY_BYTES_MAX - APPEND_OVERHEAD_BYTES,
-    }
-}
-
 /// Bytes of unsent requests of one class that a shard may hold for one broker. A single request
 /// may be larger.
 const QUEUED_BYTES_MAX: usize = 8 * BODY_BYTES_MAX;
@@ -128,7 +120,7 @@ impl BrokerCalls {
     ) -> Result<PendingCall, CallError> {
         let body = codec::encode_at(level, request);
         let fits = match request {
-            BrokerRequest::Append { batch, .. } => batch.len() <= batch_bytes_max(level),
+            BrokerRequest::Append { batch, .. } => batch.len() <= BATCH_BYTES_MAX,
             _ => body.len() <= BODY_BYTES_MAX,
         };
         if !fits {
@@ -291,7 +283,7 @@ mod tests {
             partitions: Vec::new(),
             mode: AdmitMode::Verify,
         });
-        calls.begin(PEER, Level::TRANSACTIONS, &request)
+        calls.begin(PEER, Level::NEWEST, &request)
     }
 
     fn markers(calls: &BrokerCalls) -> Result<PendingCall, CallError> {
@@ -299,7 +291,7 @@ mod tests {
             markers: Vec::new(),
             safety: MarkerSafety::Visible,
         });
-        calls.begin(PEER, Level::TRANSACTIONS, &request)
+        calls.begin(PEER, Level::NEWEST, &request)
     }
 
     #[test]

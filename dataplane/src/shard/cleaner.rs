@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 
 use config_tables::topic_config::broker_value;
-use control_api::level::Level;
 
 use crate::io::{Instant, Io};
 use crate::log::budgets::key_maps::KeyMapClaim;
@@ -116,9 +115,6 @@ impl<I: Io> Cleaner<I> {
     }
 
     fn compacted(&self) -> Vec<(PartitionKey, Rc<Partition<I>>)> {
-        if self.shard.image().feature_level < Level::COMPACTION {
-            return Vec::new();
-        }
         let held = self.shard.held.borrow();
         let compacted = held.iter().filter_map(|(key, held)| match held {
             Held::Open(partition) if partition.compaction().is_compacted() => {

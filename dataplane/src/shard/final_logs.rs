@@ -5,7 +5,6 @@ use std::rc::Rc;
 
 use control_api::calls::ReportReplicas;
 use control_api::ids::RegisteredBroker;
-use control_api::level::Level;
 use control_api::replica_health::{
     FINAL_SEQUENCE, LogPosition, REPORTS_MAX, ReplicaEvent, ReplicaReport, ReplicaReports,
 };
@@ -33,8 +32,7 @@ impl<I: Io> FinalLogs<I> {
 
     /// Call it once the logs are closed. If a report is lost, the controllers compare logs instead.
     pub(crate) async fn report(mut self, shard: &Shard<I>) {
-        let is_enabled = shard.image().feature_level >= Level::PARTIAL_FAILURES;
-        let Some(epoch) = shard.health.registration.get().filter(|_| is_enabled) else {
+        let Some(epoch) = shard.health.registration.get() else {
             return;
         };
         self.0

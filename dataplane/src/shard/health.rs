@@ -59,10 +59,8 @@ pub(super) async fn verify<I: Io>(
             .remove_batch_of_unknown_epoch()
             .await;
     let stored = shard.watermarks.stored(key);
-    if shard.image().feature_level >= Level::RECOVERY {
-        let epoch = stored.map_or(LogPosition::NO_EPOCH, |committed| committed.epoch);
-        partition.completeness().note_valid_in(epoch);
-    }
+    let epoch = stored.map_or(LogPosition::NO_EPOCH, |committed| committed.epoch);
+    partition.completeness().note_valid_in(epoch);
     let missing =
         stored.filter(|committed| !partition.completeness().restore_committed(*committed));
     if stored.is_none() && partition.completeness().has_lost_records() && has_left(shard, key).await
@@ -107,19 +105,6 @@ async fn has_left<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool {
         .wait_until(Instant(u64::MAX), is_current)
         .await;
     matches!(shard.held.borrow().get(&key), Some(Held::Opening(Some(_))))
-}
-
-/// Whether the metadata shows this process in an ISR of at least `min.insync.replicas`.
-pub(super) fn is_in_full_isr<I: Io>(
-    shard: &Shard<I>,
-    topic: TopicId,
-    record: &PartitionRecord,
-) -> bool {
-    let image = shard.image();
-    let needed = |topic| in_sync_needed(&image, topic, record.replicas.len());
-    shard.metadata.is_registered()
-        && record.in_sync.contains(&shard.broker)
-        && record.in_sync.len() >= image.topics.get(&topic).map_or(0, needed)
 }
 
 /// Runs until the shard stops.
@@ -180,15 +165,6 @@ impl Reporter {
         let Some(epoch) = shard.health.registration.get() else {
             return;
         };
-        if shard.image().feature_level < Level::REPLICA_REPORTS {
-            if !shard.health.incomplete.take().is_empty() {
-                tracing::warn!(
-                    "cannot report incomplete replicas below feature level 8; raise it with `millrace features --raise 8`"
-                );
-                shard.metadata.changed.notify();
-            }
-            return;
-        }
         if self.registration.replace(epoch) != Some(epoch) {
             shard.health.reported.borrow_mut().clear();
             self.log_ends.clear();
@@ -234,10 +210,9 @@ impl Reporter {
             observed.push((key, condition));
         }
         let before = std::mem::take(&mut self.conditions);
-        let names_full_disk =
-            shared.disk.is_full() && shard.image().feature_level >= Level::RESOURCE_LIMITS;
+        let is_disk_full = shared.disk.is_full();
         for (key, mut condition) in observed {
-            condition.disk_full = condition.stalled && names_full_disk;
+            condition.disk_full = condition.stalled && is_disk_full;
             let known = before.get(&key).copied().unwrap_or_default();
             if condition != known {
                 log_change(shard, key, known, condition);

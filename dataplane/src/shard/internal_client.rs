@@ -15,7 +15,6 @@ use crate::partition::{Isolation, OffsetQuery};
 use crate::task::select;
 use control_api::calls::MetadataIndex;
 use control_api::ids::BrokerId;
-use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::transactions::PartitionId;
 use std::collections::BTreeMap;
@@ -29,14 +28,6 @@ const LIST_MS_MAX: u64 = 5_000;
 const HOP_MS_MAX: u64 = 2_000;
 const METADATA_WAIT_MS_MAX: u64 = 5_000;
 const PARTITIONS_PER_CALL_MAX: usize = 4_096;
-
-/// The largest batch that [`append`] can carry to the partition's leader.
-pub(crate) fn batch_bytes_max<I: Io>(shard: &Shard<I>, partition: PartitionId) -> usize {
-    match leader_of(shard, partition) == Ok(shard.broker) {
-        true => usize::MAX,
-        false => broker_calls::batch_bytes_max(shard.with_image(|image| image.feature_level)),
-    }
-}
 
 /// Appends one uncompressed batch without a producer id. After an error it may still have been appended.
 pub(crate) async fn append<I: Io>(
@@ -105,9 +96,6 @@ async fn admit<I: Io>(
     let share = |slice: Slice| SharedRecords::new(vec![slice], None, None);
     let whole = buffer.slice(0..buffer.len());
     let records = Records::from_slice(&whole);
-    // Earlier programs cannot read a compressed offsets topic.
-    let may_compress = author == Author::Client
-        || shard.with_image(|image| image.feature_level >= Level::INTERNAL_BATCHES);
     let mut prepared = Prepared::default();
     loop {
         let route = partitions.topic_with_id(key.topic);
@@ -122,7 +110,7 @@ async fn admit<I: Io>(
             &mut prepared,
         ) {
             Ok(admitted) => {
-                let compressed = admitted.recompressed.filter(|_| may_compress);
+                let compressed = admitted.recompressed;
                 return Ok(ForeignBatch {
                     key,
                     records: compressed.map_or_else(|| share(whole.clone()), |it| it.share()),

@@ -12,7 +12,6 @@ use crate::shard::{Shard, health, moved_away, strays};
 use config_tables::topic_config::{Origin, TimestampType, TopicConfig};
 use control_api::ids::TopicId;
 use control_api::image::PartitionRecord;
-use control_api::level::Level;
 use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -100,7 +99,7 @@ fn begin_opening<I: Io>(
         existed_before: moved.is_some()
             || is_first && is_replicated && !shard.metadata.is_complete(),
         is_sole_replica: record.is_some_and(|record| record.replicas.len() == 1),
-        skips_corruption: is_replicated && image.feature_level >= Level::RECOVERY,
+        skips_corruption: is_replicated,
         ..config
     };
     let opening = open(
@@ -141,9 +140,6 @@ async fn open<I: Io>(
             shard.opening_turns.last_opened.set(shard.io.now());
             shard.check_partition_count();
             partition.tell_when_hindered(&shard.hindered);
-            if shard.is_unclean_restart {
-                partition.verification().note_unclean_restart();
-            }
             let is_complete = Box::pin(health::verify(&shard, key, &partition, known_end)).await;
             if let Some(state) = moved.filter(|_| is_complete) {
                 state.restore(&mut partition);

@@ -6,7 +6,6 @@ use crate::shard::{Shard, log_sizes};
 use control_api::balancing::{DiskUse, REPORT_INTERVAL_MS, ShardReport};
 use control_api::calls::ReportLoad;
 use control_api::ids::RegisteredBroker;
-use control_api::level::Level;
 use std::rc::Rc;
 
 /// Runs for as long as the shard does. The next report makes up for one that is lost, and `status` names a broker without reports.
@@ -21,9 +20,6 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
 }
 
 async fn measure<I: Io>(shard: &Shard<I>) -> Option<ShardReport> {
-    if shard.image().feature_level < Level::BALANCING {
-        return None;
-    }
     let volume = shard.io.volume_bytes(&shard.data).await;
     let image = shard.image();
     let record = image.brokers.get(&shard.broker)?;

@@ -39,7 +39,6 @@ pub(crate) mod standing;
 pub mod strays;
 pub(crate) mod transaction_router;
 pub mod unflushed;
-pub mod unverified;
 pub(crate) mod watermarks;
 
 use self::backup_port::BackupPort;
@@ -115,8 +114,6 @@ pub struct ShardParts<I: Io> {
     /// Authenticates replication streams.
     pub secret: SecretSource,
     pub security: Arc<Security>,
-    /// The previous process on this data directory did not stop cleanly.
-    pub is_unclean_restart: bool,
     pub object_store: StoreAccess,
     /// The index of the metadata that is on the broker's disk.
     pub stored_index: Arc<AtomicU64>,
@@ -157,7 +154,6 @@ pub struct Shard<I: Io> {
     pub(crate) resigned_leaders: RefCell<Vec<BrokerId>>,
     pub(crate) secret: SecretSource,
     pub security: Arc<Security>,
-    is_unclean_restart: bool,
     /// In an order, so that what goes through all of them does so in the same one in every run.
     held: RefCell<BTreeMap<PartitionKey, Held<I>>>,
     pub(crate) worklists: Rc<Worklists>,
@@ -259,7 +255,6 @@ impl<I: Io> Shard<I> {
             resigned_leaders: RefCell::default(),
             secret: parts.secret,
             security: parts.security,
-            is_unclean_restart: parts.is_unclean_restart,
             held: RefCell::default(),
             worklists: Rc::default(),
             opening: parts.opening,

@@ -1,7 +1,6 @@
 //! Decides whether a replica may be deleted although its broker did not see it being reassigned.
 
 use control_api::calls::DescribeReplicaHealth;
-use control_api::level::Level;
 
 use crate::io::Io;
 use crate::partition::Partition;
@@ -48,9 +47,7 @@ async fn check<I: Io>(
     let route = shard.partitions.topic_with_id(key.topic)?;
     let record = route.record.partitions.get(key.partition as usize)?;
     let distance = record.leader_epoch.0.saturating_sub(committed.epoch.0);
-    if shard.image().feature_level < Level::BALANCING
-        || !(1..EPOCH_DISTANCE_MAX).contains(&distance)
-    {
+    if !(1..EPOCH_DISTANCE_MAX).contains(&distance) {
         return Some(false);
     }
     let id = (key.topic, key.partition as u32);

@@ -12,7 +12,6 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
 use config_tables::topic_config::{OFFSETS_TOPIC, SHARD_BALANCING_ENABLE, broker_value};
-use control_api::level::Level;
 use futures::StreamExt;
 use futures::future::join_all;
 
@@ -134,7 +133,7 @@ fn plan<I: Io>(shard: &Shard<I>, now: Instant) -> Vec<PlannedMove> {
 fn is_healthy<I: Io>(shard: &Shard<I>) -> bool {
     let is_in_service = shard.with_image(|image| {
         let broker = image.brokers.get(&shard.broker);
-        image.feature_level >= Level::SHARD_MOVES && broker.is_some_and(|it| !it.shutting_down)
+        broker.is_some_and(|it| !it.shutting_down)
     });
     is_in_service
         && !shard.stopping.get()

@@ -7,7 +7,6 @@ use std::rc::Rc;
 use control_api::calls::BeginEpochs;
 use control_api::ids::{LeaderEpoch, RegisteredBroker};
 use control_api::image::{MetadataImage, PartitionRecord};
-use control_api::level::Level;
 use control_api::partitions::in_sync_needed;
 use control_api::recovery::{EpochOutcome, NewEpoch};
 use control_api::replica_health::REPORTS_MAX;
@@ -28,11 +27,10 @@ const PRODUCE_WAIT_MS_MAX: u64 = 200;
 
 /// Whether the recovery rule compares this partition's logs before each election. With one holder it has nothing to compare.
 pub(crate) fn is_verified_by_election(image: &MetadataImage, key: PartitionKey) -> bool {
-    image.feature_level >= Level::RECOVERY
-        && image.topics.get(&key.topic).is_some_and(|topic| {
-            let record = topic.partitions.get(key.partition as usize);
-            record.is_some_and(|it| in_sync_needed(image, topic, it.replicas.len()) > 1)
-        })
+    image.topics.get(&key.topic).is_some_and(|topic| {
+        let record = topic.partitions.get(key.partition as usize);
+        record.is_some_and(|it| in_sync_needed(image, topic, it.replicas.len()) > 1)
+    })
 }
 
 /// The elected replicas of a shard whose leader epoch is not in the chain yet.

@@ -11,7 +11,6 @@ use crate::shard::services::Services;
 use crate::task::event::Event;
 use crate::task::select;
 use control_api::calls::ReportOwners;
-use control_api::level::Level;
 use control_api::owners::{OwnerReport, Ownership, Subject};
 use foldhash::fast::RandomState;
 use std::cell::{Cell, RefCell};
@@ -68,10 +67,7 @@ pub(crate) async fn report<I: Io>(
     principal: &Principal,
     subject: Subject<'_>,
 ) {
-    if principal.name() == "ANONYMOUS"
-        || subject.name().len() > NAME_BYTES_MAX
-        || services.with_image(|image| image.feature_level < Level::OWNERS)
-    {
+    if principal.name() == "ANONYMOUS" || subject.name().len() > NAME_BYTES_MAX {
         return;
     }
     let reports = &services.owner_reports;

@@ -87,7 +87,7 @@ impl Placement {
     }
 
     /// Gives a shard to each of the broker's replicas of the topic that has none.
-    pub(super) fn assign(&self, topic: &TopicRecord, broker: BrokerId, level: Level) {
+    pub(super) fn assign(&self, topic: &TopicRecord, broker: BrokerId) {
         if self.read().is_current(topic, broker) {
             return;
         }
@@ -115,10 +115,7 @@ impl Placement {
             let cost =
                 |shard: &ShardId| (topic_loads[shard.0].cost(role), loads[shard.0].cost(role));
             let candidates = (first..self.shards).chain(0..first).map(ShardId);
-            let least_loaded = candidates.min_by_key(cost);
-            // Leaders of earlier releases compute their follower's shard and cannot be redirected.
-            let shard = (least_loaded.filter(|_| level >= Level::SECTIONS))
-                .unwrap_or_else(|| shard_of(topic.id, number as u32, self.shards));
+            let shard = candidates.min_by_key(cost).expect("a broker has a shard");
             let role = Some(role);
             loads[shard.0].add(role);
             topic_loads[shard.0].add(role);
@@ -275,7 +272,7 @@ mod tests {
                     let sizes = [12, brokers * shards, 50, 7].into_iter().chain([1; 60]);
                     for (id, partitions) in (0..).zip(sizes) {
                         let topic = topic(id, start, partitions, brokers, factor);
-                        placement.assign(&topic, BROKER, Level::NEWEST);
+                        placement.assign(&topic, BROKER);
                         assert_even(&placement, std::slice::from_ref(&topic), case);
                         topics.push(topic);
                         start += partitions;
@@ -287,17 +284,15 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_keeps_its_shard_while_the_assignment_and_the_level_change() {
+    fn a_replica_keeps_its_shard_while_the_assignment_changes() {
         let placement = Placement::new(3);
         let old = topic(1, 0, 9, 3, 1);
-        placement.assign(&old, BROKER, Level(7));
+        placement.assign(&old, BROKER);
         let before = shards(&placement, &old);
-        for number in [0, 3, 6] {
-            assert_eq!(before[number], Some(shard_of(old.id, number as u32, 3)));
-        }
-        placement.assign(&topic(1, 1, 9, 3, 1), BROKER, Level::NEWEST);
+        assert!([0, 3, 6].iter().all(|it| before[*it].is_some()));
+        placement.assign(&topic(1, 1, 9, 3, 1), BROKER);
         let grown = topic(1, 0, 27, 3, 1);
-        placement.assign(&grown, BROKER, Level::NEWEST);
+        placement.assign(&grown, BROKER);
         let after = shards(&placement, &grown);
         assert!([0, 3, 6].iter().all(|it| after[*it] == before[*it]));
         assert_even(&placement, &[grown], ());
@@ -307,10 +302,10 @@ mod tests {
     fn a_deleted_topic_is_forgotten_only_after_every_shard_has_seen_that() {
         let placement = Placement::new(2);
         let topic = topic(1, 0, 4, 1, 1);
-        placement.assign(&topic, BROKER, Level::NEWEST);
+        placement.assign(&topic, BROKER);
         let before = shards(&placement, &topic);
         placement.forget(topic.id, ShardId(0));
-        placement.assign(&topic, BROKER, Level::NEWEST);
+        placement.assign(&topic, BROKER);
         assert_eq!(shards(&placement, &topic), before);
         placement.forget(topic.id, ShardId(1));
         let table = placement.read();

@@ -36,19 +36,13 @@ pub fn take<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
         // Reports may have been waiting for it.
         shard.hindered.notify();
     }
-    if metadata.image.feature_level >= Level::JOURNAL {
-        shard.log_shared.journal.allow();
-    }
-    if metadata.image.feature_level >= Level::RESOURCE_LIMITS {
-        shard.log_shared.journal.allow_backup();
-    }
+    shard.log_shared.journal.allow();
+    shard.log_shared.journal.allow_backup();
+    (shard.log_shared).allow_interim_checkpoints(UNCHECKPOINTED_BYTES_MAX);
     if metadata.image.feature_level >= Level::SAFE_DEFAULTS {
         shard.log_shared.track_arrivals();
         shard.log_shared.allow_stored_evictions();
         shard.partitions.wanted_markers.is_enabled.set(true);
-    }
-    if metadata.image.feature_level >= Level::INTERIM_CHECKPOINTS {
-        (shard.log_shared).allow_interim_checkpoints(UNCHECKPOINTED_BYTES_MAX);
     }
     apply(
         shard,
@@ -96,7 +90,7 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, same_level: bool) {
         let known = shard.partitions.topic_with_id(topic.id);
         let same = |known: Rc<TopicRoute<I>>| known.record == *topic && known.config == config;
         if !same_standing || !known.is_some_and(same) {
-            (shard.placement).assign(topic, shard.broker, image.feature_level);
+            shard.placement.assign(topic, shard.broker);
             if metadata.complete {
                 give_up_moved(shard, topic, metadata.changed != Changed::Everything);
             }

@@ -9,7 +9,6 @@ use crate::shard::{Shard, health, new_epochs, rewinds};
 use config_tables::topic_config::TopicConfig;
 use control_api::ids::{RegisteredBroker, TopicId};
 use control_api::image::PartitionRecord;
-use control_api::level::Level;
 use control_api::partitions::in_sync_needed;
 use std::rc::Rc;
 
@@ -44,16 +43,13 @@ pub(super) fn slot<I: Io>(
         if config.tiering.is_enabled {
             shard.partitions.tier_inbox.push(key);
         }
-        if health::is_in_full_isr(shard, topic, record) {
-            partition.verification().note_full_isr();
-        }
         if shard.with_image(|image| new_epochs::is_verified_by_election(image, key)) {
             partition.verification().skip();
         }
     }
     match (held.get(&key), leads) {
         (Some(Held::Open(partition)), true) if shard.metadata.is_registered() => {
-            let (id, level) = (shard.broker, shard.with_image(|image| image.feature_level));
+            let id = shard.broker;
             let process =
                 (shard.health.registration.get()).map(|epoch| RegisteredBroker { id, epoch });
             // The leader's epoch must begin after the restored records.
@@ -75,9 +71,7 @@ pub(super) fn slot<I: Io>(
                 shard.rewinds.request(key);
                 return PartitionSlot::NotReady;
             }
-            if level >= Level::RECOVERY
-                && !shard.new_epochs.may_serve(key, partition, record, process)
-            {
+            if !shard.new_epochs.may_serve(key, partition, record, process) {
                 resign(partition, record);
                 return PartitionSlot::NotReady;
             }
@@ -147,10 +141,9 @@ fn lead<I: Io>(
         return;
     }
     partition.lead_others(record.leader_epoch, &followers);
-    if image.feature_level >= Level::REPLICA_STATE
-        && let Some(epoch) = partition
-            .adding_replicas()
-            .epoch_with_unknown_adding_replicas()
+    if let Some(epoch) = partition
+        .adding_replicas()
+        .epoch_with_unknown_adding_replicas()
     {
         let state = image.replica_state(key.topic, key.partition as u32);
         let adding = state.map(|it| it.adding.clone()).unwrap_or_default();

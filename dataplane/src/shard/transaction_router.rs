@@ -271,7 +271,7 @@ impl<I: Io> TransactionRouter<I> {
             let is_live = image.brokers.get(&broker).is_some_and(|it| !it.fenced);
             (image.feature_level, is_live)
         });
-        if level < Level::TRANSACTIONS || !is_live {
+        if !is_live {
             return Err(CallError::Unreachable);
         }
         self.broker_calls.begin(broker, level, request)

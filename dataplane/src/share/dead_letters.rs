@@ -278,8 +278,7 @@ fn find_target<I: Io>(
     })?;
     let number = source as u32 % route.record.partitions.len().max(1) as u32;
     let partition = (route.id, number);
-    let bytes_max =
-        batch_bytes_max(&route.config).min(internal_client::batch_bytes_max(shard, partition));
+    let bytes_max = batch_bytes_max(&route.config);
     Ok(Target {
         partition,
         limits: Limits {

@@ -25,7 +25,6 @@ use crate::task::calls::CallId;
 use crate::task::event::Event;
 use crate::task::log_limit::LogLimit;
 use crate::task::pace::Pace;
-use control_api::level::Level;
 use dataplane_partition::share::acquisition;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -309,9 +308,6 @@ impl<I: Io> Shares<I> {
         group: &Arc<str>,
         key: PartitionKey,
     ) -> Result<Rc<SharePartition<I>>, ErrorCode> {
-        if self.shard.with_image(|image| image.feature_level) < Level::SHARE_GROUPS {
-            return Err(ErrorCode::UnsupportedVersion);
-        }
         if self.bytes.get() > self.shard.budgets.shares {
             return Err(self.refuse(group));
         }

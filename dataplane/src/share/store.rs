@@ -11,7 +11,6 @@ use crate::task::log_limit::LogLimit;
 use crate::task::pace::give_way;
 use crate::task::select;
 use control_api::calls::ChangeShares;
-use control_api::level::Level;
 use control_api::share::{ShareAction, ShareChange, ShareOutcome};
 use control_api::share_delta::DeltaBase;
 use dataplane_partition::share::window::Window;
@@ -203,10 +202,9 @@ fn change_of<I: Io>(partition: &SharePartition<I>) -> ShareChange {
         (Some(token), Some(version)) => {
             let sequence = partition.first_sequence + version;
             let state = window.to_stored(partition.log_epochs.borrow().clone());
-            if partition.shard.with_image(|image| image.feature_level) >= Level::SHARE_QUEUES
-                && let Some(base) = partition
-                    .last_write
-                    .replace(Some(DeltaBase::new(sequence, &state)))
+            if let Some(base) = partition
+                .last_write
+                .replace(Some(DeltaBase::new(sequence, &state)))
             {
                 base.next_write(token, sequence, state)
             } else {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use anyhow::Result;
 use control_api::calls::{BeginExport, ExportOffsets, ReadExport};
 use control_api::image::MetadataImage;
-use control_api::level::Level;
 use control_api::offsets_export::ExportPage;
 use control_api::secured::SecretSource;
 use control_api::tiering::StoreClaim;
@@ -49,10 +48,8 @@ impl<'a, I: Io> PartWriter<'a, I> {
         paused: Option<Arc<Catalog>>,
     ) -> Result<SnapshotId> {
         let shard = self.shard;
-        let token = (self.image.feature_level >= Level::BACKUP).then(|| shard.io.random_u64());
-        if let Some(token) = token {
-            shard.peers.call_controller(BeginExport { token }).await?;
-        }
+        let token = shard.io.random_u64();
+        shard.peers.call_controller(BeginExport { token }).await?;
         if let Some(last) = self.store_pages_but_last(token, |_| ()).await? {
             self.store_page(last).await?;
         }
@@ -62,19 +59,13 @@ impl<'a, I: Io> PartWriter<'a, I> {
     /// `token` names an export that has begun. Returns the last page, if there is any.
     pub(super) async fn store_pages_but_last(
         &mut self,
-        token: Option<u64>,
+        token: u64,
         mut inspect: impl FnMut(&ExportPage),
     ) -> Result<Option<ExportPage>> {
         let mut last: Option<ExportPage> = None;
         for number in 0.. {
             let peers = &self.shard.peers;
-            let page = match token {
-                Some(token) => peers.call_controller(ReadExport { token, number }).await?,
-                None => {
-                    let after = last.as_ref().and_then(|it| it.offsets.last_key());
-                    peers.call_controller(ExportOffsets { after }).await?.into()
-                }
-            };
+            let page = peers.call_controller(ReadExport { token, number }).await?;
             if page.is_empty() {
                 break;
             }

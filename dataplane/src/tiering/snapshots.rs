@@ -11,7 +11,6 @@ use anyhow::{Result, bail, ensure};
 use control_api::calls::RenewStoreClaim;
 use control_api::failures::FailureKind;
 use control_api::image::BrokerRecord;
-use control_api::level::Level;
 use control_api::tiering::{ClaimRenewal, StoreClaim};
 use futures::{TryStreamExt, stream};
 
@@ -127,9 +126,7 @@ pub(super) async fn run<I: Io>(
     let failure_lines = LogLimit::default();
     while !shard.stopping.get() {
         io.sleep_until(io.now().after_ms(REVIEW_MS)).await;
-        if !shard.metadata.is_registered()
-            || shard.with_image(|it| it.feature_level) < Level::TIERING
-        {
+        if !shard.metadata.is_registered() {
             continue;
         }
         let wait = match seen.replace(current()) {
@@ -343,9 +340,7 @@ impl<I: Io> Writer<I> {
             };
             let mut decisions = Decisions::default();
             let inspect = |page: &_| round.note_decisions(page, &mut decisions);
-            let last_page = parts
-                .store_pages_but_last(Some(round.token()), inspect)
-                .await?;
+            let last_page = parts.store_pages_but_last(round.token(), inspect).await?;
             let catalog = Arc::new(self.backup.catalog(round, &decisions));
             let snapshot = parts
                 .store_image(Some((catalog.clone(), last_page)))

@@ -125,7 +125,6 @@ pub(crate) struct Coordinator<I: Io> {
     held: Cell<usize>,
     failure_log: LogLimit,
     timeout_log: LogLimit,
-    eviction_log: LogLimit,
 }
 
 struct Loaded {
@@ -178,7 +177,6 @@ impl<I: Io> Coordinator<I> {
             held: Cell::new(0),
             failure_log: LogLimit::default(),
             timeout_log: LogLimit::default(),
-            eviction_log: LogLimit::default(),
         })
     }
 
@@ -459,7 +457,7 @@ impl<I: Io> Coordinator<I> {
     async fn describe(self: &Rc<Self>, id: &str, deadline: Instant) -> CoordinatorAnswer {
         let slot = self.slot(id)?;
         let mut description = slot.state.borrow().describe(true);
-        if description.is_none() && self.packs_ids() {
+        if description.is_none() {
             description = match self.look_up(&slot, deadline).await {
                 Err(ErrorCode::InvalidProducerIdMapping) => None,
                 found => State::loaded(found?, self.io.now(), 0).describe(true),
@@ -477,7 +475,7 @@ impl<I: Io> Coordinator<I> {
         after: Option<&str>,
         slots_of: fn(&Loaded) -> &BTreeMap<Rc<str>, Rc<Slot>>,
     ) -> CoordinatorAnswer {
-        let owned = self.runtime.owned(Self::LEVEL);
+        let owned = self.runtime.owned();
         if !self.metadata.is_registered() || !owned.iter().all(|claim| self.is_loaded(*claim)) {
             return Err(ErrorCode::CoordinatorLoadInProgress);
         }
@@ -501,11 +499,7 @@ impl<I: Io> Coordinator<I> {
         }
         let broker = self.broker;
         let epoch =
-            self.metadata
-                .with_image(|image| match image.feature_level >= Level::TRANSACTIONS {
-                    true => ownership::check_coordinator(image, broker, id),
-                    false => Err(ErrorCode::CoordinatorNotAvailable),
-                })?;
+            (self.metadata).with_image(|image| ownership::check_coordinator(image, broker, id))?;
         let shard = coordinator_shard(id);
         let loaded = self.loaded.borrow();
         let loaded = loaded.get(&shard).filter(|loaded| loaded.epoch == epoch);

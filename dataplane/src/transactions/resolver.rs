@@ -12,7 +12,6 @@ use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
 use crate::task::log_limit::LogLimit;
 use control_api::calls::ResolveTransactions;
-use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::transactions::calls::{AdmitMode, AdmitRequest, MarkerSafety};
 use control_api::transactions::{Producer, RESOLUTIONS_MAX, ReservationOwner, Resolution};
@@ -44,9 +43,6 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
             continue;
         }
         let open = open_transactions(&shard).await;
-        if shard.with_image(|image| image.feature_level < Level::TRANSACTIONS) {
-            continue;
-        }
         let now = shard.io.now();
         let later = now.after_ms(OPEN_MS_MIN);
         let with_time = |open| (open, watched.get(&open).copied().unwrap_or(later));

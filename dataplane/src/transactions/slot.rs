@@ -7,7 +7,6 @@ use crate::io::Instant;
 use crate::messages::transaction::TransactionDescription;
 use crate::task::event::Event;
 use control_api::groups::CoordinatorClaim;
-use control_api::level::Level;
 use control_api::transactions::record::{
     Ending, TransactionAction, TransactionChange, TransactionRecord,
 };
@@ -188,15 +187,13 @@ impl State {
     pub(super) fn for_controllers(
         &self,
         action: TransactionAction,
-        level: Level,
         now: Instant,
     ) -> TransactionAction {
         let Some(record) = &self.record else {
             return action;
         };
         let is_reserved = self.has_own_reservation() || record.reservation().is_some();
-        let reserves = level >= Level::RESERVATIONS
-            && (self.last_commit.as_ref()).is_some_and(|last| last.is_recent(now))
+        let reserves = (self.last_commit.as_ref()).is_some_and(|last| last.is_recent(now))
             && reservation::can_reserve(record, &self.markers);
         reservation::for_controllers(action, record, is_reserved, reserves)
     }

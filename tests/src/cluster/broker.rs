@@ -165,7 +165,7 @@ async fn run(
     while io.create_directories(&data).await.is_err() {}
     while io.sync_directory(Path::new("/")).await.is_err() {}
     io.replay(&data).await;
-    let (disk, is_unclean_restart) = open_disk(&io).await;
+    let disk = open_disk(&io).await;
     let stored = load_image(&io).await;
     let registration = BrokerRegistration {
         id: options.id,
@@ -207,7 +207,6 @@ async fn run(
             registration.host.clone(),
             registration.port,
         ))),
-        is_unclean_restart,
     };
     let metrics = Metrics::new().unwrap();
     let link_metrics = LinkMetrics::new(&metrics.registry).unwrap();

@@ -326,7 +326,7 @@ impl ControlPlane {
             sessions.lead(self.last.term, self.image(), moment(now));
             sessions.dead(self.image(), moment(now))
         };
-        if dead.len() > 1 && self.meta.feature_level() >= Level::PARTIAL_FAILURES {
+        if dead.len() > 1 {
             self.propose(&MetaCommand::FenceBrokers(dead));
         } else {
             for broker in dead {

@@ -22,7 +22,6 @@ use dataplane::control::disk_file::{
 use dataplane::control::door::{Door, Failure};
 use dataplane::control::{CHECKPOINT_FILE, decode_image, encode_image};
 use dataplane::io::{Instant, Io};
-use dataplane::shard::unverified::UNVERIFIED_FILE;
 use dataplane::task::select;
 
 use super::broker::DATA;
@@ -68,9 +67,8 @@ pub async fn load_image(io: &SimIo) -> MetadataImage {
     image.unwrap_or_default()
 }
 
-/// As the process does it: what the directory says of itself, which is given an id if it has none, and whether the last
-/// process stopped uncleanly.
-pub async fn open_disk(io: &SimIo) -> (BrokerDisk, bool) {
+/// As the process does it: what the directory says of itself, which is given an id if it has none.
+pub async fn open_disk(io: &SimIo) -> BrokerDisk {
     let data = Path::new(DATA);
     let id = match read_text(io, &data.join(DISK_FILE)).await {
         Some(text) => parse_disk(&text).expect("it is replaced as one step"),
@@ -86,15 +84,7 @@ pub async fn open_disk(io: &SimIo) -> (BrokerDisk, bool) {
         write(io, &data.join(BOOT_FILE), &io.boot()).await;
     }
     let lost_power = has_lost_power(marked.as_deref(), &io.boot());
-    let unverified = data.join(UNVERIFIED_FILE);
-    let is_unverified = read(io, &unverified).await.is_some();
-    while read(io, &unverified).await.is_some() {
-        let _ = io.remove_file(&unverified).await;
-    }
-    (
-        BrokerDisk { id, lost_power },
-        marked.is_some() || is_unverified,
-    )
+    BrokerDisk { id, lost_power }
 }
 
 /// `None` where there is no such file.

@@ -156,7 +156,7 @@ impl World {
         };
         world.propose(&MetaCommand::Bootstrap {
             cluster_id: "model".to_owned(),
-            feature_level: Level::FIRST,
+            feature_level: Level::SERVING_MIN,
         });
         world.pass_step(Trouble::None);
         assert!(world.processes[0].may_append(world.now));
@@ -271,7 +271,7 @@ impl World {
                 return;
             }
             Effect::Publish => {
-                let publication = self.processes[which].machine.publication();
+                let publication = self.processes[which].machine.publications().pop().unwrap();
                 self.processes[which].registered = publication.registered;
                 let index = publication.image.index;
                 let reached = Reached {

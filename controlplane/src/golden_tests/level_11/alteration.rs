@@ -2,7 +2,8 @@
 
 use super::{LEVEL, apply, assert_old_form, bootstrapped, old_bytes};
 use crate::command::MetaCommand;
-use crate::golden_tests::{golden, mirror};
+use crate::golden_tests::files::golden;
+use crate::golden_tests::mirror;
 use control_api::codec;
 use control_api::level::Level;
 use control_api::message::{Request, Response};

@@ -2,7 +2,8 @@
 
 use super::{LEVEL, assert_old_form, assert_rewritten, old_bytes};
 use crate::golden_tests::values::{self, TOPIC};
-use crate::golden_tests::{golden, mirror};
+use crate::golden_tests::files::golden;
+use crate::golden_tests::mirror;
 use control_api::codec::{self, Encode};
 use control_api::handover::Rewind;
 use control_api::ids::LeaderEpoch;
@@ -13,28 +14,10 @@ use std::collections::BTreeMap;
 
 pub(in crate::golden_tests) const IMAGE: &str = "image-MetadataImage-Handovers.3";
 
-pub(in crate::golden_tests) fn handed_over() -> MirroredTopic {
-    let cut = LastEpoch {
-        end: 80,
-        source_epoch: 5,
-    };
-    let rewind = Rewind {
-        offset: 20,
-        epoch: LeaderEpoch(2),
-    };
-    MirroredTopic {
-        awaited_cuts: [(0, LeaderEpoch(6))].into(),
-        cuts: [(1, cut)].into(),
-        rewinds: [(0, rewind), (1, rewind)].into(),
-        is_frozen: true,
-        ..mirror::topic()
-    }
-}
-
 fn event() -> MetadataEvent {
     MetadataEvent::MirroredTopicChanged {
         topic: TOPIC,
-        record: Some(handed_over()),
+        record: Some(mirror::handed_over()),
     }
 }
 

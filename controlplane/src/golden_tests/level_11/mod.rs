@@ -14,7 +14,7 @@ pub(super) mod owners;
 pub(super) mod reversal;
 mod share;
 
-use super::golden;
+use super::files::golden;
 use crate::command::MetaCommand;
 use crate::meta::MetaState;
 use control_api::codec::{self, Encode, Format, Tag};

@@ -7,7 +7,6 @@ use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry};
 pub struct TransactionCoordinatorMetrics {
     pub ids: IntGauge,
     pub expired: IntCounter,
-    pub evicted: IntCounter,
     pub timeout_seconds_max: IntGauge,
     pub committed: IntCounter,
     pub aborted: IntCounter,
@@ -48,9 +47,9 @@ impl TransactionCoordinatorMetrics {
         )?;
         let removed = by(
             "cause",
-            &["expired", "evicted"],
+            &["expired"],
             "millrace_transactional_ids_removed_total",
-            "Idle transactional ids that expired, or were evicted earlier to stay within their budget, by cause.",
+            "Idle transactional ids that this broker removed, by cause: expired.",
         )?;
         let timeout_seconds_max = IntGauge::new(
             "millrace_transaction_timeout_seconds_max",
@@ -58,7 +57,6 @@ impl TransactionCoordinatorMetrics {
         )?;
         Ok(TransactionCoordinatorMetrics {
             expired: removed.with_label_values(&["expired"]),
-            evicted: removed.with_label_values(&["evicted"]),
             timeout_seconds_max: register(registry, timeout_seconds_max)?,
             ids: register(registry, ids)?,
             committed: ended.with_label_values(&["committed"]),

@@ -26,7 +26,7 @@ use self::storing::{Answer, Storing};
 use self::subscriptions::Subscription;
 use super::classic::{self, NEVER};
 use crate::io::Instant;
-use crate::limits::{ASSIGNMENT_INTERVAL_MS, GROUP_UNPAGED_BYTES_MAX, LARGE_GROUP_MEMBERS_MIN};
+use crate::limits::{ASSIGNMENT_INTERVAL_MS, LARGE_GROUP_MEMBERS_MIN};
 use crate::messages::consumer_group::{Beat, BeatAnswer, Beaten, ConsumerDescription, Departure};
 use crate::messages::group::{Commit, Name, Sender, Ticket};
 use control_api::groups::StoredConsumers;
@@ -89,8 +89,6 @@ pub struct ConsumerGroup {
     next_assignment_at: Instant,
     members: Members,
     storing: Storing,
-    /// Whether the feature level lets a member's record leave out topic names that are already stored.
-    omits_stored_topics: bool,
     /// Nothing is due before.
     wake_at: Instant,
     /// None between two steps.
@@ -108,7 +106,6 @@ impl ConsumerGroup {
             next_assignment_at: Instant(0),
             members: Members::default(),
             storing: Storing::default(),
-            omits_stored_topics: false,
             wake_at: NEVER,
             effects: Vec::new(),
         }
@@ -194,7 +191,7 @@ impl ConsumerGroup {
         if let Some(replaced) = replaced {
             self.replace(&replaced, &id);
         }
-        let subscription = self.admit(&mut beat, config, image)?;
+        let subscription = self.admit(&mut beat, config)?;
         let before = self.members.get(&id).map(|member| member.assigned.clone());
         self.hear(now, beat, subscription, None, image);
         let member = self.members.renew(now, &id, config.session_ms);
@@ -228,17 +225,14 @@ impl ConsumerGroup {
         &self,
         beat: &mut Beat,
         config: &ConsumerConfig,
-        image: &MetadataImage,
     ) -> Result<Option<Subscription>, ErrorCode> {
         let Some(subscription) = self.members.new_subscription(beat) else {
             return Ok(None);
         };
-        let stored_bytes = self.members.stored_bytes() + subscription.stored_bytes();
-        let can_be_loaded =
-            image.feature_level >= Level::SECTIONS || stored_bytes <= GROUP_UNPAGED_BYTES_MAX;
-        match config.has_room && can_be_loaded {
-            true => Ok(Some(subscription)),
-            false => Err(ErrorCode::GroupMaxSizeReached),
+        if config.has_room {
+            Ok(Some(subscription))
+        } else {
+            Err(ErrorCode::GroupMaxSizeReached)
         }
     }
 
@@ -251,7 +245,6 @@ impl ConsumerGroup {
         classic: Option<Classic>,
         image: &MetadataImage,
     ) {
-        self.omits_stored_topics = image.feature_level >= Level::SECTIONS;
         let (id, owned) = (beat.member_id.clone(), beat.owned.take());
         let assignor = self.members.preferred_assignor();
         let heard = self.members.hear(beat, subscription, classic);

@@ -332,9 +332,9 @@ impl<I: Io> Partition<I> {
     }
 
     /// The control plane has refused what was proposed in this leader epoch.
-    pub fn refused(&self, epoch: LeaderEpoch, is_temporary: bool) {
+    pub fn refused(&self, epoch: LeaderEpoch) {
         if epoch == self.leadership.epoch() {
-            self.verification().end_hand_over(is_temporary);
+            self.verification().end_hand_over();
             self.leadership.with_watermark(Watermark::refused);
             self.log.tell_owner();
         }
@@ -378,10 +378,7 @@ impl<I: Io> Partition<I> {
 
     /// As the leader: appends a mirror's batch, whose header has its final offsets, timestamps and leader epoch.
     pub fn append_mirrored(&self, batch: &Batch<'_>) -> Result<Appended, AppendError> {
-        if !self.leads()
-            || batch.header.partition_leader_epoch != self.leader_epoch()
-            || self.verification().defers_appends()
-        {
+        if !self.leads() || batch.header.partition_leader_epoch != self.leader_epoch() {
             return Err(AppendError::Closed);
         }
         let appended = self

@@ -8,7 +8,6 @@ use crate::io::Io;
 use crate::messages::group::{Change, ChangeAnswer, ChangeRefusal};
 use control_api::groups::parts::ConsumersUpdate;
 use control_api::groups::{Authority, GroupAction, GroupChange, StoredConsumers};
-use control_api::level::Level;
 use control_api::message::ControlError;
 use std::rc::Rc;
 use wire::ErrorCode;
@@ -52,15 +51,7 @@ impl<I: Io> Coordinator<I> {
     /// Has members kept that have changed, and tells the group.
     pub(super) fn store_consumers(self: &Rc<Self>, name: &str, mut update: ConsumersUpdate) {
         update.timestamp_ms = self.io.clock().latest_ms;
-        let older_form = match self.metadata.image().feature_level >= Level::SECTIONS {
-            true => None,
-            // At these levels the group has left out no topic names.
-            false => update.resolve(&StoredConsumers::default()),
-        };
-        let action = match older_form {
-            Some(change) => GroupAction::ChangeConsumers(change),
-            None => GroupAction::UpdateConsumers(Box::new(update)),
-        };
+        let action = GroupAction::UpdateConsumers(Box::new(update));
         let (coordinator, group) = (self.clone(), name.to_owned());
         let epoch = self.groups.borrow().get(name).map(|held| held.epoch);
         self.store_members(name, action, NEVER_STORED, move |result| {
@@ -92,15 +83,6 @@ impl<I: Io> Coordinator<I> {
         then: impl FnOnce(ChangeAnswer) + 'static,
     ) {
         let then = self.measured(&change, then);
-        // The shard that sent the offsets may have newer metadata than this one.
-        if let Change::Commit(commit) = &change
-            && commit.transaction.is_some()
-            && self.metadata.image().feature_level < Level::TRANSACTIONS
-        {
-            return then(Err(ChangeRefusal::Now(
-                ErrorCode::CoordinatorLoadInProgress,
-            )));
-        }
         if let Change::Commit(commit) = &change
             && commit.sender.generation >= 0
             && self.is_unloaded(name)
@@ -138,20 +120,13 @@ impl<I: Io> Coordinator<I> {
             }
             then(result.map_err(ChangeRefusal::Later));
         };
-        let (io, peers) = (&self.io, &self.peers);
-        if self.takes_changes() {
-            let action = match change {
-                Change::Commit(commit) => changes::commit_action(commit),
-                Change::DeleteOffsets(partitions) => GroupAction::DeleteOffsets(partitions),
-                Change::Delete => GroupAction::Delete,
-            };
-            let change = GroupChange { group, by, action };
-            return self.changes.make(io, peers, change, then);
-        }
-        let peers = peers.clone();
-        io.spawn(async move {
-            then(changes::make_without_claim(&peers, group, by.epoch, change).await);
-        });
+        let action = match change {
+            Change::Commit(commit) => changes::commit_action(commit),
+            Change::DeleteOffsets(partitions) => GroupAction::DeleteOffsets(partitions),
+            Change::Delete => GroupAction::Delete,
+        };
+        let change = GroupChange { group, by, action };
+        self.changes.make(&self.io, &self.peers, change, then);
     }
 
     /// Counts the offsets of a commit once they are stored, and how long that took.
@@ -172,11 +147,6 @@ impl<I: Io> Coordinator<I> {
             }
             then(answer);
         }
-    }
-
-    /// Whether the control plane knows members, and takes changes of groups as one decision each.
-    pub(super) fn takes_changes(&self) -> bool {
-        self.metadata.image().feature_level >= Level::GROUPS
     }
 
     /// The next decision about a group.

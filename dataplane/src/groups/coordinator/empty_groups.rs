@@ -12,7 +12,7 @@ use wire::ErrorCode;
 impl<I: Io> Coordinator<I> {
     /// Whether this shard coordinates the group, does not have it in memory, and can ask the control plane about it.
     pub(super) fn is_unloaded(&self, name: &str) -> bool {
-        !self.groups.borrow().contains_key(name) && self.takes_changes() && self.epoch(name).is_ok()
+        !self.groups.borrow().contains_key(name) && self.epoch(name).is_ok()
     }
 
     /// For a JoinGroup with a member id and without protocols.

@@ -6,7 +6,6 @@ use crate::groups::stored;
 use crate::io::Io;
 use crate::messages::group::{Generation, JoinRefusal, Joined, Ticket};
 use control_api::groups::GroupAction;
-use control_api::level::Level;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use wire::ErrorCode;
@@ -21,18 +20,9 @@ impl<I: Io> Coordinator<I> {
     /// Has a generation kept, and tells the group, and the member that waits for it.
     pub(super) fn store(self: &Rc<Self>, name: &str, generation: Generation, waiting: Returning) {
         let number = generation.number;
-        if !self.takes_changes() {
-            // The generation is not stored, so members rejoin after a restart.
-            return self.stored(name, number, waiting, Ok(()));
-        }
         let generation = stored::to_store(generation, self.io.clock().latest_ms);
-        let parts = match self.metadata.image().feature_level >= Level::SECTIONS {
-            true => {
-                let only = waiting.as_ref().map(|(_, joined)| &*joined.member_id);
-                stored::parts(generation, only)
-            }
-            false => VecDeque::from([GroupAction::Complete(generation)]),
-        };
+        let only = waiting.as_ref().map(|(_, joined)| &*joined.member_id);
+        let parts = stored::parts(generation, only);
         self.store_parts(name.to_owned(), number, parts, waiting);
     }
 

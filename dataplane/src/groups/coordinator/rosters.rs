@@ -11,7 +11,6 @@ use crate::shard::reconcile::configs_of_broker;
 use control_api::calls::SummarizeGroups;
 use control_api::groups::roster::RosterKind;
 use control_api::groups::{GroupAction, GroupSummaries};
-use control_api::level::Level;
 use control_api::share::ShareReset;
 use std::rc::Rc;
 use wire::ErrorCode;
@@ -180,9 +179,6 @@ impl<I: Io> Coordinator<I> {
     /// False if no group of that name is in memory.
     fn find_roster(self: &Rc<Self>, name: &str, kind: RosterKind) -> Result<bool, ErrorCode> {
         let epoch = self.epoch(name)?;
-        if self.metadata.image().feature_level < Level::SHARE_GROUPS {
-            return Err(ErrorCode::UnsupportedVersion);
-        }
         let groups = self.groups.borrow();
         let Some(held) = groups.get(name) else {
             return Ok(false);

@@ -136,13 +136,6 @@ impl Admission {
     }
 
     async fn ask_coordinator<I: Io>(&mut self, shard: &Shard<I>, keys: Vec<PartitionKey>) {
-        if shard.image().feature_level < Level::TRANSACTIONS {
-            let error = match shard.metadata.is_complete() {
-                true => ErrorCode::TransactionalIdAuthorizationFailed,
-                false => UNVERIFIED,
-            };
-            return (self.tickets).extend(keys.into_iter().map(|key| (key, Err(error))));
-        }
         let id = |key: &PartitionKey| -> PartitionId { (key.topic, key.partition.unsigned_abs()) };
         let (mode, ticket): (_, fn(i32) -> Ticket) = match self.version >= IMPLICIT_ADD_VERSION {
             true => (AdmitMode::AddImplicitly, Ticket::added),

@@ -8,7 +8,6 @@ use crate::mirror::source::Source;
 use anyhow::{Context, Result};
 use control_api::calls::{ExportOffsets, ImportOffsets};
 use control_api::groups::PartitionOffset;
-use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::mirror::{ImportKind, ImportedOffsets};
 use control_api::share::PartitionId;
@@ -219,15 +218,6 @@ impl GroupCopier {
         let offsets = translate(commits, topics, source.shard.io.clock().latest_ms);
         if offsets.is_empty() {
             return Ok(false);
-        }
-        if source.shard.with_image(|it| it.feature_level) < Level::HANDOVERS {
-            let level = Level::HANDOVERS;
-            problems.extend(is_final.then(|| {
-                format!(
-                    "share group {group} is copied only from feature level {level} on; raise it"
-                )
-            }));
-            return Ok(true);
         }
         let hash = Some(hash_of(&offsets));
         if self.known_shares.insert(group.to_owned(), hash) != Some(hash) || is_final {

@@ -1,6 +1,5 @@
 //! Compares a follower's log with the leader's, and either truncates the follower or hands the partition to it.
 
-use control_api::level::Level;
 
 use super::{Fed, Sender};
 use crate::io::Io;
@@ -22,8 +21,7 @@ impl<I: Io> Sender<I> {
             epochs: &epochs,
         };
         let epoch = fed.epoch;
-        let has_reports = self.shard.image().feature_level >= Level::REPLICA_REPORTS;
-        let may_hand_over = has_reports && !is_verified_by_election(&self.shard.image(), fed.key);
+        let may_hand_over = !is_verified_by_election(&self.shard.image(), fed.key);
         let elected = partition
             .leader()
             .led_since()
@@ -41,35 +39,11 @@ impl<I: Io> Sender<I> {
                     .truncation_guard()
                     .holds_committed_from(divergence::common_end(ours, theirs))
         };
-        let must_wait = partition
-            .verification()
-            .note_follower_log(self.follower, is_ahead);
-        let should_lead = match fed.is_extended.get() && partition.verification().may_lack_records()
-        {
-            _ if may_hand_over && must_wait => {
-                if !fed.has_logged_wait.replace(true)
-                    && let Some(suppressed) = self.failure_lines.allow(self.io.now())
-                {
-                    let partition = partition.identity();
-                    tracing::info!(%partition, suppressed, "after an unclean restart, this leader waits up to 10 s for all replicas");
-                }
-                None
-            }
-            false if elected.is_some_and(is_newer) => {
-                match is_emptied && partition.leader().counts_on(self.follower) {
-                    true => Some(true),
-                    false => fed.eligibility.get(
-                        &self.shard.io,
-                        &self.shard.peers,
-                        &self.shard.image(),
-                        fed.key,
-                        self.follower,
-                    ),
-                }
-            }
-            should_lead => Some(should_lead),
-        };
-        if should_lead == Some(true) {
+        let should_lead = fed.is_extended.get() && partition.verification().may_lack_records()
+            || elected.is_some_and(is_newer)
+                && (is_emptied && partition.leader().counts_on(self.follower)
+                    || self.is_eligible(fed));
+        if should_lead {
             self.begin_hand_over(fed);
         }
         if partition.verification().successor() == Some(self.follower) {
@@ -84,40 +58,31 @@ impl<I: Io> Sender<I> {
         let in_sync = partition.leader().counts_on(self.follower) && !fed.is_extended.get();
         // An eligible replica that retention has emptied keeps its end. If it copied from our start and were elected meanwhile, it
         // would reuse offsets.
-        let would_regress = has_reports
-            && !lacks_prefix
+        let would_regress = !lacks_prefix
             && theirs.log_start > ours.log_start
             && divergence::resume_point(ours, theirs, in_sync).is_none()
             && divergence::resume_point(ours, theirs, !fed.is_extended.get()).is_some();
-        let is_complete = match would_regress {
-            true => fed.eligibility.get(
-                &self.shard.io,
-                &self.shard.peers,
-                &self.shard.image(),
-                fed.key,
-                self.follower,
-            ),
-            false => Some(in_sync),
+        let in_sync = if would_regress {
+            self.is_eligible(fed)
+        } else {
+            in_sync
         };
         // The logs may part anywhere in such a range, which only its repair will tell.
         let last_common = Offset(divergence::common_end(ours, theirs).0.saturating_sub(1));
         let is_uncertain = uncertain.iter().any(|it| it.contains(&last_common));
-        let is_undecided = should_lead.is_none() || is_complete.is_none() || is_uncertain;
-        let in_sync = is_complete == Some(true);
         if would_regress && in_sync {
             tracing::info!(partition = %partition.identity(), follower = %self.follower, "an eligible replica that retention has emptied keeps its log end");
         }
         let resume = divergence::resume_point(ours, theirs, in_sync);
         let at = resume.unwrap_or(ours.log_start);
-        let producers = &match divergence::lacks_producers(resume, theirs, in_sync) {
-            true if self.shard.image().feature_level >= Level::TRANSACTIONS => {
-                partition.log().producer_table().producer_snapshot(at)
-            }
-            true | false => Vec::new(),
+        let producers = &if divergence::lacks_producers(resume, theirs, in_sync) {
+            partition.log().producer_table().producer_snapshot(at)
+        } else {
+            Vec::new()
         };
         let order = match resume {
             // No follower is truncated or admitted to the ISR by a leader that is about to step down.
-            _ if is_undecided || partition.verification().successor().is_some() => {
+            _ if is_uncertain || partition.verification().successor().is_some() => {
                 fed.change(|feed| feed.refused(Refusal::NotYet, self.io.now()));
                 fed.subscription.tell();
                 ToFollower::Close { slot }
@@ -131,6 +96,13 @@ impl<I: Io> Sender<I> {
         };
         order.write(&mut self.orders.borrow_mut());
         self.news.changed.notify();
+    }
+
+    /// Whether the follower is an eligible leader replica (KIP-966).
+    fn is_eligible(&self, fed: &Fed<I>) -> bool {
+        let image = self.shard.image();
+        let state = image.replica_state(fed.key.topic, fed.key.partition as u32);
+        state.is_some_and(|it| it.eligible.contains(&self.follower))
     }
 
     pub(super) fn begin_hand_over(&self, fed: &Fed<I>) {

@@ -2,7 +2,6 @@
 
 use std::rc::Rc;
 
-use control_api::level::Level;
 use wire::Records;
 
 use super::{Fed, Sender};
@@ -40,7 +39,6 @@ impl<I: Io> Sender<I> {
             return fed.partition.follower().request_repair();
         }
         if fed.feed.get().is_reconciled()
-            && self.shard.image().feature_level >= Level::RECOVERY
             && log.config().compaction.is_none()
             && !log.cleaner().was_cleaned()
             && let Some(from) = fed.repair.request(&fed.partition, &self.io)

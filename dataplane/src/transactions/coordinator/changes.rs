@@ -39,8 +39,7 @@ impl<I: Io> Coordinator<I> {
             self.unused_id.set(None);
         }
         let outcome = Outcome::default();
-        let level = self.metadata.with_image(|image| image.feature_level);
-        let action = state.for_controllers(action, level, self.io.now());
+        let action = state.for_controllers(action, self.io.now());
         let change = TransactionChange {
             id: slot.id.to_string(),
             by: self.next_authority(slot),

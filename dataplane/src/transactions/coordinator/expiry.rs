@@ -89,11 +89,7 @@ impl<I: Io> Coordinator<I> {
 
     fn next_evicted(&self) -> Option<Rc<Slot>> {
         let idle = self.idle.borrow();
-        let packs = self.packs_ids();
-        let mut configured = self.config.get().idle_bytes_max;
-        if packs {
-            configured /= BUDGET_PER_UNPACKED_BYTE;
-        }
+        let configured = self.config.get().idle_bytes_max / BUDGET_PER_UNPACKED_BYTE;
         let share = configured * self.owned_count.get() / COORDINATOR_SHARDS as usize;
         if idle.evictable_bytes() <= share.min(self.memory_budget) {
             return None;
@@ -109,21 +105,11 @@ impl<I: Io> Coordinator<I> {
         let outcome = self.propose(slot, TransactionAction::Expire);
         if idle_ms >= self.config.get().id_expiration_ms {
             self.metrics().expired.inc();
-        } else if self.packs_ids() {
+        } else {
             let mut state = slot.state.borrow_mut();
             let pending = state.pending.as_mut().expect("it was just proposed");
             assert!(!pending.is_sent);
             packing::pack(&mut pending.change);
-        } else {
-            self.metrics().evicted.inc();
-            if let Some(suppressed) = self.eviction_log.allow(now) {
-                tracing::info!(
-                    transactional_id = %Printable(&slot.id),
-                    idle_ms,
-                    suppressed,
-                    "evicting an idle transactional id before it expires; feature level 11 keeps it"
-                );
-            }
         }
         outcome
     }

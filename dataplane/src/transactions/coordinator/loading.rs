@@ -8,7 +8,6 @@ use crate::transactions::slot::{Slot, State, idle_ms, millis};
 use control_api::calls::LoadTransactions;
 use control_api::groups::CoordinatorClaim;
 use control_api::image::coordinator_shard;
-use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::transactions::config::TransactionConfig;
 use control_api::transactions::record::TransactionRecord;
@@ -17,7 +16,6 @@ use std::rc::Rc;
 
 impl<I: Io> StateMachine for Coordinator<I> {
     const NAME: &'static str = "transactions";
-    const LEVEL: Level = Level::TRANSACTIONS;
 
     fn retain(self: &Rc<Self>, owned: &[CoordinatorClaim]) {
         self.read_config();

@@ -8,7 +8,6 @@ use super::{Coordinator, UNKNOWN_OUTCOME, WAS_PACKED};
 use crate::io::{Instant, Io};
 use crate::transactions::lookup::Lookup;
 use crate::transactions::slot::{Slot, State};
-use control_api::level::Level;
 use control_api::transactions::packing;
 use control_api::transactions::record::{TransactionAction, TransactionRecord};
 use std::cell::Cell;
@@ -16,11 +15,7 @@ use std::rc::{Rc, Weak};
 use wire::ErrorCode;
 
 impl<I: Io> Coordinator<I> {
-    pub(super) fn packs_ids(&self) -> bool {
-        (self.metadata).with_image(|image| image.feature_level >= Level::PACKED_IDS)
-    }
-
-    /// The slot with its record. It has none only if no id can be packed.
+    /// The slot with its record.
     pub(super) async fn unpacked_slot(
         self: &Rc<Self>,
         id: &str,
@@ -29,7 +24,7 @@ impl<I: Io> Coordinator<I> {
         let mut is_stored = false;
         loop {
             let slot = self.slot(id)?;
-            if slot.state.borrow().record.is_some() || !self.packs_ids() {
+            if slot.state.borrow().record.is_some() {
                 return Ok(slot);
             }
             if slot.state.borrow().pending.is_some() {

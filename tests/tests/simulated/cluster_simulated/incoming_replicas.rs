@@ -1,7 +1,6 @@
 //! A replica that a reassignment adds makes its partition no less available.
 
 use control_api::ids::BrokerId;
-use control_api::level::Level;
 use control_api::partitions::Reassignment;
 use controlplane::command::MetaCommand;
 use millrace_tests::sim::CrashKind;
@@ -124,17 +123,4 @@ fn the_destination_of_a_replaced_move_does_not_become_an_original_replica() {
         assert_available(&mut rig);
         assert_eq!(rig.record().replicas, [BrokerId(1)]);
     });
-}
-
-#[test]
-fn finalizing_the_upgrade_frees_a_partition_that_waits_for_its_destination() {
-    let mut rig = moving(Rig::at(Level(10), 0, &[MIN_ISR]), &[1], &[1, 2, 3]);
-    rig.wait_for_isr(&[1, 2]);
-    rig.kill(2);
-    let holders = |rig: &Rig| rig.cluster.control.borrow().complete(rig.place.id, 0);
-    assert_eq!(holders(&rig), [1, 2].map(BrokerId));
-    let raise = MetaCommand::RaiseFeatureLevel(Level::NEWEST);
-    rig.cluster.control.borrow_mut().propose(&raise);
-    assert_eq!(holders(&rig), [BrokerId(1)]);
-    assert_survives_restart(&mut rig, &[1]);
 }

@@ -88,10 +88,10 @@ fn the_log_start_may_pass_what_a_followers_disk_has_taken() {
 #[test]
 fn deleted_records_do_not_reappear_when_a_new_leader_hands_over() {
     for_each_seed(6, |seed| {
-        let mut rig = Rig::legacy(seed, "2");
+        let mut rig = Rig::new(seed, "1");
         rig.write(5);
         rig.stop(3);
-        // Broker 1 alone gets one more batch, and stays eligible.
+        // Broker 1 alone gets one more batch.
         rig.set_cut(1, &[2], true);
         rig.write_unacknowledged();
         rig.kill(1);
@@ -103,10 +103,9 @@ fn deleted_records_do_not_reappear_when_a_new_leader_hands_over() {
         rig.set_cut(1, &[2], false);
         let before = [25, 40][seed as usize % 2];
         rig.delete_records(before);
-        if seed % 3 == 0 {
-            rig.stop(2);
-            rig.start(2);
-        }
+        // Only a leader that has restarted doubts its log.
+        rig.stop(2);
+        rig.start(2);
         rig.start(1);
         rig.wait_until("broker 2 has handed over", |rig| leads(rig, 1));
         rig.start(3);

@@ -10,11 +10,10 @@ use wire::ErrorCode;
 
 use super::{BROKERS, create, produce, record, set_apart, try_produce};
 
-/// The broker becomes a follower in between, unless it gets a snapshot below feature level 10.
 #[test]
 fn what_followers_had_in_an_earlier_epoch_does_not_count() {
     for_each_seed(8, |seed| {
-        for level in [Level(9), Level::NEWEST] {
+        for level in [Level::SERVING_MIN, Level::NEWEST] {
             for gets_snapshot in [true, false] {
                 miss_an_epoch(seed, level, gets_snapshot);
             }

@@ -68,18 +68,6 @@ fn a_partition_waits_for_its_intact_holder_however_long_that_takes() {
 }
 
 #[test]
-fn raising_the_level_protects_a_partition_that_has_no_chain_yet() {
-    let mut rig = with_short_holder(Rig::legacy(0, "2"));
-    (rig.cluster.control.borrow_mut()).propose(&MetaCommand::RaiseFeatureLevel(Level::RECOVERY));
-    rig.start(1);
-    rig.start(2);
-    rig.cluster.pass(ABSENCE_MS);
-    assert_eq!(rig.record().leader, None);
-    rig.start(3);
-    rig.assert_recovers();
-}
-
-#[test]
 fn an_unclean_election_ends_the_wait_and_names_the_first_lost_offset() {
     let mut rig = with_short_holder(Rig::new(0, "2"));
     rig.start(1);
@@ -175,13 +163,31 @@ fn emptied_holders_keep_their_offsets_after_an_earlier_unclean_election() {
 }
 
 #[test]
+fn brokers_stay_fenced_and_open_no_log_until_an_outdated_level_is_raised() {
+    for level in [1, 7, 9, 10] {
+        let mut rig = Rig::at(Level(level), 0, &[("min.insync.replicas", "2")]);
+        rig.cluster.pass(ABSENCE_MS);
+        let image = rig.cluster.control.borrow().image().clone();
+        assert_eq!((image.brokers.len(), image.live_brokers().count()), (3, 0));
+        assert!(image.topics.contains_key(&rig.place.id));
+        for broker in rig.cluster.brokers() {
+            assert!(stored::replica(&rig.cluster, broker, &rig.place).is_none());
+        }
+        let raise = MetaCommand::RaiseFeatureLevel(Level::SERVING_MIN);
+        rig.cluster.control.borrow_mut().propose(&raise);
+        rig.write(2);
+        rig.assert_recovers();
+    }
+}
+
+#[test]
 fn raising_the_level_does_not_interrupt_a_leader() {
-    let mut rig = Rig::legacy(0, "2");
+    let mut rig = Rig::at(Level::SERVING_MIN, 0, &[("min.insync.replicas", "2")]);
     rig.write(2);
     rig.stop(1);
     rig.write(2);
     let before = rig.record();
-    (rig.cluster.control.borrow_mut()).propose(&MetaCommand::RaiseFeatureLevel(Level::RECOVERY));
+    (rig.cluster.control.borrow_mut()).propose(&MetaCommand::RaiseFeatureLevel(Level::NEWEST));
     let leader = stored::replica(&rig.cluster, BrokerId(2), &rig.place).unwrap();
     for _ in 0..1_000 {
         rig.cluster.pass(1);

@@ -44,11 +44,6 @@ impl Rig {
         Rig::at(Level::NEWEST, seed, configs)
     }
 
-    /// At the last feature level whose elections trust a restarted replica.
-    pub(crate) fn legacy(seed: u64, in_sync_min: &str) -> Rig {
-        Rig::at(Level(9), seed, &[("min.insync.replicas", in_sync_min)])
-    }
-
     pub(crate) fn at(level: Level, seed: u64, configs: &[(&str, &str)]) -> Rig {
         Rig::with_replicas(BROKERS, level, seed, configs)
     }

@@ -127,7 +127,6 @@ fn replies_that_find_an_inbox_full_arrive_once_there_is_room() {
         placement: Placement::new(2),
         metrics: Metrics::new().unwrap(),
         opening: Arc::default(),
-        is_unclean_restart: false,
         object_store: Default::default(),
         stored_index: Arc::default(),
         log_shared: LogShared::new(

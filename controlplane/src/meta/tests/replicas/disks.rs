@@ -322,6 +322,18 @@ fn only_the_topics_are_remembered_that_were_deleted_last() {
     assert!(known.deleted.is_empty());
 }
 
+/// After a full stop the brokers register before the level is raised, and no partition has a chain.
+#[test]
+fn a_holder_that_restarted_before_the_raise_does_not_lead_without_a_comparison() {
+    let mut cluster = with_topic_at(LEGACY, &[("min.insync.replicas", "2")]);
+    (1..=3).rev().for_each(|id| cluster.fence(id));
+    assert_eq!(cluster.standing(), (vec![1], vec![2], None));
+    (1..=3).for_each(|id| cluster.register_with(id, 2, disk(id)));
+    cluster.run(MetaCommand::RaiseFeatureLevel(Level::SERVING_MIN));
+    (1..=3).for_each(|id| cluster.unfence(id));
+    assert_eq!(cluster.standing(), (vec![], vec![2, 1], None));
+}
+
 /// Brokers say then what disks they have, without being started again, and what is stored until then is read by the program before.
 #[test]
 fn a_cluster_that_is_raised_to_level_4_learns_of_disks_while_they_serve() {

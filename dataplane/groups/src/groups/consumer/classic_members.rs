@@ -131,7 +131,7 @@ impl ConsumerGroup {
             assignor: None,
             owned: Some(owned),
         };
-        let subscription = self.admit(&mut beat, config, image).map_err(refused)?;
+        let subscription = self.admit(&mut beat, config).map_err(refused)?;
         let protocol = join.protocols.first().map(|one| one.name.clone());
         let classic = Classic {
             session_ms: join.session_ms,

@@ -67,7 +67,7 @@ impl ConsumerGroup {
             let (record, member) = match self.members.record(&id) {
                 None => (Record::Removal, None),
                 Some((member, true)) => {
-                    let member = ConsumerUpdate::new(member, self.omits_stored_topics);
+                    let member = ConsumerUpdate::new(member, true);
                     (Record::Progress, Some(member))
                 }
                 Some((member, false)) => {

@@ -71,7 +71,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// No broker of the cluster will be replaced by a version that cannot replay a journal.
+    /// Until this is called, the journal is not prepared and its files are left alone.
     pub fn allow(&self) {
         if !self.is_allowed.replace(true) {
             self.changed.notify();

@@ -240,7 +240,7 @@ mod tests {
         let mut image = MetadataImage {
             index: 90,
             cluster_id: "cluster".to_owned(),
-            feature_level: Level::TIERING,
+            feature_level: Level(10),
             ..MetadataImage::default()
         };
         let credential = ScramCredential {
@@ -321,9 +321,7 @@ mod tests {
             timestamp_ms: 9,
         };
         let page = ExportPage::from(OffsetPage(vec![("billing".to_owned(), vec![offset])]));
-        let stored = golden("tiered-offsets.1", || {
-            encode_page(Level::TIERING, page.clone())
-        });
+        let stored = golden("tiered-offsets.1", || encode_page(Level(10), page.clone()));
         assert_eq!(decode_page(&stored).unwrap(), page);
     }
 

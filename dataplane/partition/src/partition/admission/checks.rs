@@ -174,9 +174,6 @@ pub(crate) fn check_history<I: Io>(
     batch: &Batch<'_>,
     validated: Validated,
 ) -> Result<History, Verdict<TailBuffer>> {
-    if partition.verification().defers_appends() {
-        return Err(ErrorCode::NotEnoughReplicas.into());
-    }
     // A corrupt range hides its batches from the check for duplicates.
     if batch.header.producer_id >= 0 && partition.log.truncation().needs_rescan() {
         let refusal = ErrorCode::KafkaStorageError;

@@ -81,7 +81,7 @@ impl LeaseState {
 
 /// Whether there are other brokers that can be asked for their support.
 pub fn needs_peers(image: &MetadataImage) -> bool {
-    image.feature_level >= Level::PARTIAL_FAILURES && image.live_brokers().nth(1).is_some()
+    image.live_brokers().nth(1).is_some()
 }
 
 impl Lease {

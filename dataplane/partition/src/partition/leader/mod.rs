@@ -8,7 +8,6 @@ pub(super) mod flush_deadline;
 pub(super) mod linger;
 pub(super) mod marker_flush;
 pub(super) mod role;
-pub(super) mod roll_call;
 pub mod slow_replicas;
 pub mod stream_updates;
 pub mod successors;

@@ -2,7 +2,7 @@
 //!
 //! The broker's replica checkpoint detects most losses at the start. It can be a few seconds old, so there is a second check: a leader
 //! that has just restarted, and finds a follower whose log extends its own, hands the partition over instead of truncating that follower.
-//! From feature level 10 on, that applies only with `min.insync.replicas=1`, and there is no roll call.
+//! That applies only with `min.insync.replicas=1`: otherwise the election has compared the logs.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -12,7 +12,6 @@ use control_api::ids::{BrokerId, LeaderEpoch};
 use crate::io::{Instant, Io};
 use crate::log::Log;
 use crate::partition::leader::role::LeaderRole;
-use crate::partition::leader::roll_call::{ROLL_CALL_MS_MAX, RollCall};
 use crate::partition::leader::watermark::Watermark;
 use crate::partition::leadership::{HandOver, Leadership};
 use crate::partition::maintenance::deletion::Deletion;
@@ -23,7 +22,6 @@ const FOLLOWERS_MS_MAX: u64 = 2_000;
 
 #[derive(Clone, Default)]
 pub(crate) struct VerificationState {
-    roll_call: RollCall,
     /// The log has been compared with a leader's since this process opened it.
     is_verified: Cell<bool>,
     elected_at: Cell<Instant>,
@@ -45,76 +43,10 @@ impl<I: Io> Verification<'_, I> {
         self.leadership.leads() && !self.log.truncation().is_being_cut() && !self.may_be_replaced()
     }
 
-    /// Whether this leader has compared its log with no other since its process started, and has appended nothing. During a
-    /// roll call, records that it took with `acks=1` do not count: they must not displace committed ones.
+    /// Whether this leader has compared its log with no other since its process started, and has appended nothing.
     pub fn may_lack_records(&self) -> bool {
-        let is_untouched = |(epoch_start, _)| {
-            epoch_start == self.log.log_end()
-                || self.state.roll_call.is_due() && self.log.high_watermark() <= epoch_start
-        };
-        self.is_in_doubt() && self.leader.led_since().is_some_and(is_untouched)
-    }
-
-    fn is_in_doubt(&self) -> bool {
-        !self.state.is_verified.get() || self.state.roll_call.is_due()
-    }
-
-    /// The previous process did not stop cleanly, so the log may be an older copy that nothing has given away.
-    pub fn note_unclean_restart(&self) {
-        self.state.roll_call.set_due(true);
-    }
-
-    pub fn is_roll_call_due(&self) -> bool {
-        self.state.roll_call.is_due()
-    }
-
-    /// This process is in an ISR of at least `min.insync.replicas`, so its log has been compared with enough others.
-    pub fn note_full_isr(&self) {
-        self.state.roll_call.set_due(false);
-    }
-
-    /// A follower has described its log to this leader, with records that the leader lacks if `is_ahead`. Returns whether it has to wait
-    /// for other followers.
-    pub fn note_follower_log(&self, follower: BrokerId, is_ahead: bool) -> bool {
-        if !self.state.roll_call.is_due() {
-            return false;
-        }
-        self.state
-            .roll_call
-            .answer(self.leadership.epoch(), follower, is_ahead);
-        let must_wait = self.is_roll_call_open(Some(follower));
-        self.state
-            .roll_call
-            .answer(self.leadership.epoch(), follower, is_ahead && must_wait);
-        must_wait
-    }
-
-    /// Whether this leader still waits for some followers before it admits any to the ISR.
-    pub fn awaits_followers(&self) -> bool {
-        self.is_roll_call_open(None)
-    }
-
-    /// Whether this leader must append nothing yet. A record of its own epoch would make its log look newer than a complete one.
-    #[inline]
-    pub(crate) fn defers_appends(&self) -> bool {
-        self.state.roll_call.is_due()
-            && !self.leadership.has_enough_in_sync()
-            && (self.awaits_followers()
-                || matches!(self.leadership.hand_over.get(), HandOver::To(_)))
-    }
-
-    fn is_roll_call_open(&self, next: Option<BrokerId>) -> bool {
-        self.state.roll_call.is_due()
-            && self.has_roll_call_time()
-            && !self.state.roll_call.is_complete(
-                self.leadership.epoch(),
-                &self.leader.followers(),
-                next,
-            )
-    }
-
-    fn has_roll_call_time(&self) -> bool {
-        self.io.now() < self.state.elected_at.get().after_ms(ROLL_CALL_MS_MAX)
+        let is_untouched = |(epoch_start, _)| epoch_start == self.log.log_end();
+        !self.state.is_verified.get() && self.leader.led_since().is_some_and(is_untouched)
     }
 
     /// Whether a follower may yet turn out to have a longer log. Consumers must not be told to go back meanwhile.
@@ -123,18 +55,12 @@ impl<I: Io> Verification<'_, I> {
             return true;
         }
         let has_unheard = |it: &Watermark| it.followers().iter().any(|it| it.stored.is_none());
-        let wait_ms = FOLLOWERS_MS_MAX
-            + if self.state.roll_call.is_due() {
-                ROLL_CALL_MS_MAX
-            } else {
-                0
-            };
-        self.is_in_doubt()
+        !self.state.is_verified.get()
             && self.leadership.epoch() > LeaderEpoch(0)
             && (self.leader.led_since())
                 .is_some_and(|(start, _)| self.log.high_watermark() <= start)
             && self.leader.with_followers(has_unheard) == Some(true)
-            && self.io.now() < self.state.elected_at.get().after_ms(wait_ms)
+            && self.io.now() < self.state.elected_at.get().after_ms(FOLLOWERS_MS_MAX)
     }
 
     /// Begins to hand the partition to a follower whose log extends this one, unless something was committed in this leader epoch. The
@@ -170,23 +96,16 @@ impl<I: Io> Verification<'_, I> {
         Some(follower)
     }
 
-    /// The controllers have refused the hand-over, if there was one. `is_temporary`: because the successor is stopping or not ready.
-    pub(crate) fn end_hand_over(&self, is_temporary: bool) {
-        if let HandOver::To(follower) = self.leadership.hand_over.get() {
-            let may_wait = is_temporary && self.has_roll_call_time();
-            self.leadership
-                .hand_over
-                .set(match self.state.roll_call.recall(follower, may_wait) {
-                    true => HandOver::Possible,
-                    false => HandOver::Refused,
-                });
+    /// The controllers have refused the hand-over, if there was one.
+    pub(crate) fn end_hand_over(&self) {
+        if let HandOver::To(_) = self.leadership.hand_over.get() {
+            self.leadership.hand_over.set(HandOver::Refused);
         }
     }
 
     /// The recovery rule has compared the logs before the election, so there is nothing to verify after it.
     pub fn skip(&self) {
         self.state.is_verified.set(true);
-        self.state.roll_call.set_due(false);
     }
 
     pub(crate) fn note_election(&self) {

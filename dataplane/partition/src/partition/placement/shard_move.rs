@@ -51,7 +51,6 @@ pub fn is_movable<I: Io>(partition: &Partition<I>) -> bool {
         && log.corruption().corrupt_ranges().is_empty()
         && !log.tiered_producers().lacks_producers()
         && !partition.completeness().has_lost_records()
-        && !partition.verification().is_roll_call_due()
         && !guard.is_truncation_undecided()
         && guard.watermark_cap().is_none()
         && (!partition.leads() || is_stable_leader(partition))

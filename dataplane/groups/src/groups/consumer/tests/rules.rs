@@ -1,4 +1,4 @@
-//! Single rules that need a failing control plane, a feature level or a clock. `tests/clients/test_group_rules.py` has the others.
+//! Single rules that need a failing control plane or a clock. `tests/clients/test_group_rules.py` has the others.
 
 use super::*;
 use crate::limits::LARGE_GROUP_MEMBERS_MIN;
@@ -117,21 +117,6 @@ fn a_group_that_can_never_be_stored_stops_trying() {
     world.fail(NEVER_STORED);
     world.fail(NEVER_STORED);
     assert!(world.under_way.is_none() && world.group.is_vacant());
-}
-
-#[test]
-fn below_level_9_a_group_stays_small_enough_to_be_loaded() {
-    let mut world = World::new(1);
-    world.image.feature_level = Level(7);
-    let names = long_names();
-    let mut joins = (0..200).map(|number| world.ask(heartbeat(&format!("m{number}"), 0, &names)));
-    assert_eq!(
-        joins.find(Result::is_err),
-        Some(Err(ErrorCode::GroupMaxSizeReached))
-    );
-    assert!(world.ask(heartbeat("m0", 1, &names)).is_ok());
-    world.image.feature_level = Level::SECTIONS;
-    assert!(world.ask(heartbeat("late", 0, &names)).is_ok());
 }
 
 #[test]

@@ -12,10 +12,11 @@ const PEER_FACTOR: u64 = 5;
 /// A replica that works off its backlog at this rate is saturated, not slow. Its peers may be
 /// nearly as busy, because all of the queue forms at the bottleneck.
 const HEALTHY_BYTES_PER_MS: u64 = 16 << 10;
-/// A broker is slow once five eighths of its last comparisons say so. They are at least this many.
+/// A broker is slow once all but this many of its last comparisons say so.
+const HEALTHY_REVIEWS_MAX: u32 = 3;
 const REVIEWS_MIN: u32 = 8;
 /// Slow disks also stall for longer. With one comparison for each so many milliseconds that the
-/// peers take, the comparisons span a hundred writes, so a few stalls are no majority.
+/// peers take, the comparisons span a hundred writes, and a few stalls do not fill them.
 const PEER_MS_PER_REVIEW: u64 = 5;
 /// It may return after this long without such a comparison. Each relapse doubles the time.
 const QUIET: Backoff = Backoff::new(10_000, 320_000);
@@ -109,7 +110,7 @@ impl Verdicts {
         history.recent = history.recent << 1 | 1;
         history.last_slow = now;
         let reviews = reviews.clamp(REVIEWS_MIN.into(), u32::BITS.into()) as u32;
-        if !history.is_slow && 8 * history.slow_among(reviews) >= 5 * reviews {
+        if !history.is_slow && history.slow_among(reviews) + HEALTHY_REVIEWS_MAX >= reviews {
             history.is_slow = true;
             history.quiet_ms = QUIET.next_ms(history.quiet_ms);
         }
@@ -172,10 +173,10 @@ mod tests {
 
     #[test]
     fn beside_slow_peers_a_difference_must_last_longer() {
-        let stalls = [vec![2_400; 6], vec![80; 10]].concat();
+        let stalls = [vec![2_400; 6], vec![80; 4]].concat();
         assert!(!run(stalls.repeat(5), 80, 0).contains(&true));
-        let lasting = run([2_400; 10], 80, 0);
-        assert_eq!(lasting.iter().position(|it| *it), Some(9));
+        let lasting = run([2_400; 13], 80, 0);
+        assert_eq!(lasting.iter().position(|it| *it), Some(12));
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! The response to a probe is a list of log ends if the sender is fenced, and otherwise a failure.
+//! Below level 12, the response to a probe is a list of log ends if the sender is fenced, and
+//! otherwise a failure.
 
 use wire::ErrorCode;
 
@@ -69,8 +70,8 @@ mod tests {
             (fenced, ends, "b301010003fdffffff02000000"),
         ] {
             let response = BrokerResponse::Probed(probed.clone());
-            let old_bytes = codec::encode_at(Level::PARTIAL_FAILURES, &response);
-            assert_eq!(old_bytes, codec::encode_at(Level::PARTIAL_FAILURES, &old));
+            let old_bytes = codec::encode_at(Level::SERVING_MIN, &response);
+            assert_eq!(old_bytes, codec::encode_at(Level::SERVING_MIN, &old));
             let new_bytes = codec::encode_at(Level::SAFE_DEFAULTS, &response);
             let hex = String::from_iter(new_bytes.iter().map(|byte| format!("{byte:02x}")));
             assert_eq!(hex, golden);
