@@ -21,7 +21,6 @@ use quorum::quorum_changes;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::fs;
-use std::path::{Path, PathBuf};
 use values::{
     events, group_config_change, group_event, image, image_with_groups, meta_commands, meta_state,
     offsets_commands, offsets_image, requests, responses, updates,
@@ -47,6 +46,17 @@ mod storage_health;
 mod tiering;
 mod transactions;
 mod values;
+
+const RETIRED_CALLS: [&str; 8] = [
+    "request-CommitOffsets.1",
+    "request-DeleteGroups.1",
+    "request-DeleteOffsets.1",
+    "request-FindEligibleReplicas.1",
+    "request-FindGroups.1",
+    "request-LoadGroups.1",
+    "response-EligibleReplicas.1",
+    "response-StoredGroups.1",
+];
 
 /// `samples` has one of each kind, with something in every field.
 fn check<T>(family: &str, samples: Vec<T>, known: &mut BTreeSet<String>)
@@ -226,6 +236,18 @@ fn every_version_of_everything_is_still_read() {
     known.extend([packed_ids::PACKING, packed_ids::STATE].map(str::to_owned));
     known.extend(quorum_changes().into_iter().map(|(file, _)| file));
     known.extend(["meta-command-RollBack.1", "event-RolledBack.2"].map(str::to_owned));
+    // Only programs of outdated levels make these calls. They are never stored, and their kinds are
+    // never used again.
+    for file in RETIRED_CALLS {
+        let bytes = golden(file, || panic!("{file} is gone"));
+        let kinds = if file.starts_with("request") {
+            Request::KINDS
+        } else {
+            Response::KINDS
+        };
+        assert!(kinds.iter().all(|it| it.kind != bytes[0]), "{file}");
+        known.insert(file.to_owned());
+    }
     // Those of a partition's log, its remote tier and the journal are the data plane's.
     let is_ours = |name: &str| {
         !["log-", "tiered-", "journal-", "backup-"]

@@ -12,15 +12,13 @@ mod tiering;
 
 use self::config_size::ConfigBudget;
 use crate::meta::{check_topic_name, config_items as items, find_configs};
-use crate::rules::Rules;
 use config_tables::backup::BackupConfig;
 use config_tables::balancer::LEADER_RACKS;
 use config_tables::config_key::{ConfigKey, ConfigType};
 use config_tables::group_config::{check_group_config, group_key};
 use config_tables::topic_config::{
-    DEFAULT_REPLICATION_FACTOR, DELETE_TOPIC_ENABLE, OFFSETS_TOPIC_ENABLE, WRITE_CACHING_DEFAULT,
-    broker_configs, broker_key, broker_value, check_broker_config, check_compaction_lags,
-    check_topic_config, topic_key,
+    DEFAULT_REPLICATION_FACTOR, OFFSETS_TOPIC_ENABLE, broker_configs, broker_key, broker_value,
+    check_broker_config, check_compaction_lags, check_topic_config, topic_key,
 };
 use control_api::backup::{BackupChange, BackupDeletion};
 use control_api::balancing::{BROKER_STATE, KEY_PREFIX};

@@ -103,8 +103,8 @@ struct Totals {
 
 /// Runs until the shard stops.
 pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
-    let ownership = Ownership::new(shard.clone());
-    let garbage = Garbage::new(shard.clone(), ownership.clone());
+    let ownership = Ownership::new(shard.tiering.clone());
+    let garbage = Garbage::new(shard.tiering.clone(), ownership.clone());
     let task = Rc::new(Task {
         sweeper: Sweeper::new(shard.clone(), garbage.clone()),
         shard: shard.clone(),
@@ -125,7 +125,7 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
     }
     if has_store && shard.id.0 == 0 {
         io.spawn(snapshots::run(
-            shard.clone(),
+            shard.tiering.clone(),
             task.ownership.clone(),
             task.garbage.clone(),
         ));
@@ -155,7 +155,7 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
         }
         for changes in starts.chunks(CHANGES_MAX) {
             // The control link reports unreachable controllers, and the next review tries again.
-            job::commit(&shard, changes.to_vec()).await;
+            job::commit(&shard.tiering, changes.to_vec()).await;
         }
         let changed = inbox.changed.changed_since(seen);
         let is_idle = is_review && !has_store && task.tracked.borrow().is_empty();
@@ -223,7 +223,7 @@ impl<I: Io> Task<I> {
             start: start.0,
             manifest: None,
         };
-        let Some(job) = Job::plan(&self.shard, key, &partition) else {
+        let Some(job) = Job::plan(&self.shard.tiering, key, &partition) else {
             return Some(change(log.log_start()));
         };
         let remote = job.remote;
@@ -246,19 +246,23 @@ impl<I: Io> Task<I> {
     /// Lets local retention remove what was uploaded. A broker that restarts, and controllers that are restored, begin with the stored
     /// metadata, which must lead to every record.
     fn release_uploaded(&self, partition: &Rc<Partition<I>>, tracked: &Tracked, now: RemoteLog) {
-        let registration = self.shard.registration();
+        let registration = self.shard.metadata.registration();
         let is_current = |it: &Unstored| {
             it.registration == registration && it.remote.generation == now.generation
         };
         if let Some(unstored) = tracked.unstored.take().filter(is_current) {
-            let releasable = self.shard.backup.releasable_index(self.shard.io.now());
-            if self.shard.stored_index().min(releasable) < unstored.index {
+            let releasable = self
+                .shard
+                .tiering
+                .backup
+                .releasable_index(self.shard.io.now());
+            if self.shard.metadata.stored_index().min(releasable) < unstored.index {
                 return tracked.unstored.set(Some(unstored));
             }
             if partition.tiering().continues(&unstored.remote) {
                 let end = Offset(unstored.remote.end());
                 tracked.released.set((now.generation, end));
-                (self.shard.retention_due.borrow_mut()).push(Rc::downgrade(partition));
+                (self.shard.tiering.retention_due.borrow_mut()).push(Rc::downgrade(partition));
             }
         }
         // The log may have been opened again since.
@@ -290,8 +294,13 @@ impl<I: Io> Task<I> {
         self.shard.io.spawn(async move {
             let _pin = pin;
             let (shard, io) = (&task.shard, &task.shard.io);
-            let changed =
-                local_log::update(shard, &task.ownership, &partition, &tracked.failed_loads).await;
+            let changed = local_log::update(
+                &shard.tiering,
+                &task.ownership,
+                &partition,
+                &tracked.failed_loads,
+            )
+            .await;
             if let Err(error) = changed {
                 task.report(
                     &partition,
@@ -327,7 +336,8 @@ impl<I: Io> Task<I> {
         let Some(partition) = self.shard.open_partition(key).filter(|it| it.leads()) else {
             return;
         };
-        let Some(job) = Job::plan(&self.shard, key, &partition).filter(Job::has_work) else {
+        let Some(job) = Job::plan(&self.shard.tiering, key, &partition).filter(Job::has_work)
+        else {
             return;
         };
         let _pin = partition.mobility().pin();
@@ -359,7 +369,7 @@ impl<I: Io> Task<I> {
             true => u64::MAX,
             false => (self.shown.get().pending_bytes as u64 / BACKLOG_SECONDS).max(UPLOAD_RATE_MIN),
         };
-        let paced = paced.max(self.shard.backup.upload_rate.get());
+        let paced = paced.max(self.shard.tiering.backup.upload_rate.get());
         let now = self.shard.io.now();
         store.upload_pace.set(now, paced);
         (store.upload_rate).set(now, limit(REMOTE_COPY_BYTES_PER_SECOND));

@@ -187,7 +187,7 @@ fn brokers_and_commands_ask_for_no_outdated_feature_level() {
     let is_old = |(name, number): &(&str, u16)| (2..=11).contains(number) && *name != "SERVING_MIN";
     let old = definitions.filter(is_old);
     let old = Vec::from_iter(old.map(|(name, _)| format!("Level::{name}")));
-    assert!(old.iter().any(|it| it.ends_with("::JOURNAL")), "{old:?}");
+    assert!(old.iter().any(|it| it.ends_with("::RECOVERY")), "{old:?}");
     let judged = ["dataplane", "cli/src", "controlplane/src/operator"];
     let mut faults = Vec::new();
     for file in rust_files() {
@@ -196,6 +196,23 @@ fn brokers_and_commands_ask_for_no_outdated_feature_level() {
         }
     }
     report("these lines name an outdated feature level", faults);
+}
+
+/// Code that opens and closes no log takes `Services`, or a part of the shard.
+#[test]
+fn few_files_reach_the_whole_shard() {
+    let files = rust_files();
+    let names_it = |file: &&SourceFile| file.is_in("dataplane") && file.text.contains("Shard<");
+    let count = files.iter().filter(names_it).count();
+    assert!(count <= 90, "{count} files name Shard");
+    let shard = files
+        .iter()
+        .find(|it| it.path.ends_with("src/shard/mod.rs"));
+    let lines = shard.unwrap().text.lines().map(code_of);
+    let body = lines.skip_while(|it| !it.starts_with("pub struct Shard<"));
+    let body = body.take_while(|it| *it != "}");
+    let fields = body.filter(|it| it.ends_with(',')).count();
+    assert!((1..=32).contains(&fields), "Shard has {fields} fields");
 }
 
 /// The crates promise no interface, so what is unused is deleted.

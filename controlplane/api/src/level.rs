@@ -45,28 +45,18 @@ impl Level {
     pub const REPLICA_REPORTS: Level = Level(8);
     /// From here on the metadata image and the snapshots are stored as sections.
     pub const SECTIONS: Level = Level(9);
-    /// From here on brokers may keep acknowledged records in a journal, which earlier programs do not replay.
-    pub const JOURNAL: Level = Level(9);
-    /// From here on `cleanup.policy` may include `compact`. Earlier programs would read it as `delete`.
-    pub const COMPACTION: Level = Level(9);
     /// From here on the metadata has ACLs, SCRAM users, client quotas and the listeners of brokers.
     pub const SECURITY: Level = Level(9);
     /// From here on `offsets` stores transactions, and logs may contain transactional batches and markers.
     pub const TRANSACTIONS: Level = Level(9);
     /// From here on space is reserved for existing transactional ids, and brokers report lost records and the state of their disks.
     pub const RESOURCE_LIMITS: Level = Level(10);
-    /// From here on a leader may send its follower several frames as one.
-    pub const BUNDLED_FRAMES: Level = Level(10);
     /// From here on a commit may reserve its partitions for the producer's next transaction.
     pub const RESERVATIONS: Level = Level(10);
-    /// From here on a log may have an interim checkpoint, which a truncation must remove.
-    pub const INTERIM_CHECKPOINTS: Level = Level(10);
     /// From here on the metadata has each partition's adding, removing, eligible and failed replicas.
     pub const REPLICA_STATE: Level = Level(10);
     /// From here on the controllers store each partition's epoch chain, and elect leaders by [`crate::recovery`].
     pub const RECOVERY: Level = Level(10);
-    /// Every broker honors `delete.topic.enable`.
-    pub const DELETION_SWITCH: Level = Level(10);
     /// From here on brokers report their load, and the controllers move replicas by themselves.
     pub const BALANCING: Level = Level(10);
     /// From here on topics may be tiered, and the metadata has their manifests.
@@ -75,19 +65,11 @@ impl Level {
     pub const SHARE_GROUPS: Level = Level(10);
     /// From here on the metadata has mirrors and their topics.
     pub const MIRRORS: Level = Level(10);
-    /// From here on a call between brokers may carry a batch of any size, and the offsets topic
-    /// may be compressed.
-    pub const INTERNAL_BATCHES: Level = Level(11);
     /// From here on neither writes nor elections wait for a replica that a reassignment is adding.
     pub const INCOMING_REPLICAS: Level = Level(11);
     /// From here on controllers relay requests and fence brokers together, and a leader may resign
     /// or report its final log end.
     pub const PARTIAL_FAILURES: Level = Level(11);
-    /// From here on a partition may move between a broker's shards, because followers let a leader
-    /// change its stream within one leader epoch.
-    pub const SHARD_MOVES: Level = Level(11);
-    /// From here on a share partition may be written as a delta, and the bounds of locks are configs.
-    pub const SHARE_QUEUES: Level = Level(11);
     /// From here on `offsets` stores the principal that uses each group and transactional id.
     pub const OWNERS: Level = Level(11);
     /// From here on the controllers keep idle transactional ids that their coordinators unload.

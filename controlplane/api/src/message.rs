@@ -13,7 +13,7 @@ use crate::codec::{self, CodecError, Format, Kind, Tag};
 use crate::compat::mirror_report::MirrorsV1;
 use crate::frame::{META_GROUP, OFFSETS_GROUP};
 use crate::groups::parts::GroupPage;
-use crate::groups::{GroupSummaries, GroupsWithoutMembers, StoredGroup};
+use crate::groups::{GroupSummaries, GroupsWithoutMembers};
 pub use crate::heartbeat::BrokerHeartbeat;
 use crate::heartbeat::{HeartbeatResponse, ResponseWithoutClock};
 use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, Position, TopicId};
@@ -73,8 +73,6 @@ pub enum Response {
     LeadersElected(Vec<(TopicId, u32, Result<(), ElectionRefusal>)>),
     PartitionsReassigned(Vec<Result<(), ReassignmentRefusal>>),
     Reassignments(Vec<OngoingReassignment>),
-    StoredGroups(Vec<StoredGroup>),
-    EligibleReplicas(Vec<Vec<BrokerId>>),
     Clock(Option<ClockBounds>),
     Clocks(ClockStatus),
     RoundTrips(Vec<RoundTrip>),
@@ -178,8 +176,6 @@ crate::formats! {
         61 LeadersElected(Vec<(TopicId, u32, Result<(), ElectionRefusal>)>),
         62 PartitionsReassigned(Vec<Result<(), ReassignmentRefusal>>),
         63 Reassignments(Vec<OngoingReassignment>),
-        64 StoredGroups(Vec<StoredGroup>),
-        65 EligibleReplicas(Vec<Vec<BrokerId>>),
         115 Clock(Option<ClockBounds>),
         116 Clocks(ClockStatus),
         119 RoundTrips(Vec<RoundTrip>),
@@ -352,25 +348,6 @@ pub enum ConfigOperation {
     /// For list-valued keys.
     Append(String, String),
     Subtract(String, String),
-}
-
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
-pub struct OffsetCommit {
-    pub group: String,
-    pub topic: TopicId,
-    pub partition: u32,
-    pub offset: i64,
-    /// -1 when the client did not say.
-    pub leader_epoch: i32,
-    pub metadata: String,
-    /// Wall clock of the broker that took the commit, milliseconds since 1970.
-    pub timestamp_ms: i64,
-    /// The coordinator's epoch; a lower one than the group has seen is refused in `apply`.
-    pub coordinator_epoch: i32,
-    /// -1 for a simple consumer (no group membership).
-    pub generation: i32,
-    /// How long the client wants it kept; -1 leaves that to `offsets.retention.minutes`.
-    pub retention_ms: i64,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]

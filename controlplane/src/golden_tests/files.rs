@@ -15,4 +15,3 @@ pub(super) fn golden(name: &str, current: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
     }
     fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
-

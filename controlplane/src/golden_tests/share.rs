@@ -223,9 +223,9 @@ pub(super) fn image() -> OffsetsImage {
         OffsetsCommand::RaiseFeatureLevel(Level::SHARE_GROUPS),
         claims,
         rosters(),
-// The stored file is from before deltas.
-OffsetsCommand::ChangeShares(changes()[..3].to_vec()),
-] {
+        // The stored file is from before deltas.
+        OffsetsCommand::ChangeShares(changes()[..3].to_vec()),
+    ] {
         state.apply(&command);
     }
     let starts = state.shares().summaries("queue", None).map(|it| it.start);

@@ -7,7 +7,7 @@ use crate::command::{
 use crate::meta::MetaState;
 use crate::offsets::{OffsetsImage, OffsetsState};
 use control_api::clock::ClockBounds;
-use control_api::groups::{GroupSummaries, GroupSummary, LogEnd, StoredGroup, StoredMembers};
+use control_api::groups::{GroupSummaries, GroupSummary, LogEnd};
 use control_api::heartbeat::HeartbeatResponse;
 use control_api::ids::{
     BrokerEpoch, BrokerId, DiskId, Incarnation, LeaderEpoch, PartitionEpoch, Position, TopicId,
@@ -20,15 +20,15 @@ use control_api::map::Map;
 use control_api::message::{
     BrokerDisk, BrokerHeartbeat, BrokerRegistration, CommittedOffset, ConfigChange,
     ConfigOperation, ConfigResource, ControlError, MetadataUpdate, NewPartitions, NewTopic,
-    NodeStatus, OffsetCommit, OffsetSelection, QuorumChange, QuorumMember, QuorumStatus,
-    RaftGroupStatus, Request, Response,
+    NodeStatus, OffsetSelection, QuorumChange, QuorumMember, QuorumStatus, RaftGroupStatus,
+    Request, Response,
 };
 use control_api::partitions::{
     ElectionRefusal, InSyncChange, InSyncRefusal, OngoingReassignment, Reassignment,
     ReassignmentRefusal,
 };
 pub(super) use groups::{changes_in_parts, group_config_change, group_event, image_with_groups};
-use groups::{claim, generation, group_changes};
+use groups::{claim, group_changes};
 use std::collections::BTreeMap;
 
 mod groups;
@@ -146,18 +146,6 @@ pub(super) fn requests() -> Vec<Request> {
         refuses_acls: true,
         round_trip_micros: 70_000,
     };
-    let commit = OffsetCommit {
-        group: text("billing"),
-        topic: TOPIC,
-        partition: 2,
-        offset: 42,
-        leader_epoch: 6,
-        metadata: text("of the consumer"),
-        timestamp_ms: 1_700_000_000_000,
-        coordinator_epoch: 8,
-        generation: 5,
-        retention_ms: -1,
-    };
     vec![
         Request::RegisterBroker(registration()),
         Request::Heartbeat(beat),
@@ -183,29 +171,15 @@ pub(super) fn requests() -> Vec<Request> {
             broker: BROKER,
             epoch: EPOCH,
         },
-        Request::CommitOffsets {
-            commits: vec![commit],
-        },
         Request::FetchOffsets {
             group: text("billing"),
             which: OffsetSelection::Partitions(vec![(TOPIC, 2)]),
         },
-        Request::DeleteOffsets {
-            group: text("billing"),
-            coordinator_epoch: 8,
-            partitions: vec![(TOPIC, 2)],
-        },
         Request::Status,
         Request::MetadataIndex,
         Request::Barrier { group: 1 },
-        Request::DeleteGroups {
-            groups: vec![(text("billing"), 8)],
-        },
         Request::ListGroups {
             after: Some(text("billing")),
-        },
-        Request::FindGroups {
-            groups: vec![text("billing")],
         },
         Request::DescribeQuorum {
             group: 1,
@@ -240,16 +214,11 @@ pub(super) fn requests() -> Vec<Request> {
             broker: registered(),
             partitions: vec![(TOPIC, 2)],
         },
-        Request::FindEligibleReplicas(vec![(TOPIC, 2)]),
         Request::SummarizeGroups {
             groups: vec![text("billing")],
         },
         groups::page_request(),
         Request::ClaimCoordinators(vec![claim()]),
-        Request::LoadGroups {
-            shards: vec![3, 7],
-            after: Some(text("billing")),
-        },
         Request::ChangeGroups(group_changes()),
         Request::ReportLogEnds(vec![LogEnd {
             topic: TOPIC,
@@ -396,12 +365,7 @@ pub(super) fn responses() -> Vec<Response> {
             adding: vec![BrokerId(6)],
             removing: vec![BROKER, BrokerId(5)],
         }]),
-        Response::EligibleReplicas(vec![vec![BROKER, BrokerId(5)], Vec::new()]),
         groups::page_response(),
-        Response::StoredGroups(vec![StoredGroup {
-            name: text("billing"),
-            members: StoredMembers::Classic(generation()),
-        }]),
     ]
 }
 

@@ -4,15 +4,10 @@ use super::admission::Verdict;
 use super::{Backend, Handlers};
 use crate::command::{OffsetsCommand, PLAIN_COMMAND_BYTES_MAX};
 use control_api::calls::{
-    ChangeGroups, ClaimCoordinators, FindGroups, Handler, ListGroups, LoadGroupPage, LoadGroups,
-    Outcome, ReportOwners, Results, SummarizeGroups,
+    ChangeGroups, ClaimCoordinators, Handler, ListGroups, LoadGroupPage, Outcome, ReportOwners,
+    Results, SummarizeGroups,
 };
-use control_api::frame::FRAME_BYTES_MAX;
-use control_api::groups::roster::RosterMember;
-use control_api::groups::{
-    GroupAction, GroupChange, GroupSummaries, GroupSummary, StoredGroup, StoredMembers,
-};
-use control_api::level::Level;
+use control_api::groups::{GroupAction, GroupChange, GroupSummaries, GroupSummary};
 use control_api::message::ControlError;
 use control_api::owners::Ownership;
 
@@ -81,19 +76,6 @@ impl<B: Backend> Handler<ListGroups> for Handlers<B> {
     }
 }
 
-impl<B: Backend> Handler<FindGroups> for Handlers<B> {
-    async fn handle(&self, call: FindGroups) -> Outcome<FindGroups> {
-        self.scan_offsets(move |state| {
-            let known = call.groups.iter().map(|group| match state.knows(group) {
-                true => Ok(()),
-                false => Err(ControlError::UnknownGroup),
-            });
-            known.collect()
-        })
-        .await
-    }
-}
-
 impl<B: Backend> Handler<SummarizeGroups> for Handlers<B> {
     async fn handle(&self, call: SummarizeGroups) -> Outcome<SummarizeGroups> {
         self.scan_offsets(move |state| {
@@ -106,22 +88,6 @@ impl<B: Backend> Handler<SummarizeGroups> for Handlers<B> {
                 group.protocol_type.take_if(|_| is_dropped);
             }
             GroupSummaries(groups)
-        })
-        .await
-    }
-}
-
-impl<B: Backend> Handler<LoadGroups> for Handlers<B> {
-    async fn handle(&self, call: LoadGroups) -> Outcome<LoadGroups> {
-        let groups_max = self.config().pages.groups;
-        self.scan_offsets(move |state| {
-            let groups = state.stored_groups(&call.shards, call.after.as_deref());
-            let bytes = |group: &StoredGroup| group.name.len() + group.members.bytes();
-            let mut groups = page(groups.take(groups_max), bytes);
-            if state.feature_level() >= Level::SECTIONS {
-                groups.iter_mut().for_each(fit_into_frame);
-            }
-            groups
         })
         .await
     }
@@ -163,29 +129,4 @@ fn page<T>(items: impl Iterator<Item = T>, bytes: impl Fn(&T) -> usize) -> Vec<T
         had_space
     };
     items.take_while(fits).collect()
-}
-
-/// Leaves out the subscriptions of a group that no response could hold. From feature level 9 on coordinators load pages, and only
-/// `groups describe`, which shows no subscriptions, loads whole groups.
-fn fit_into_frame(group: &mut StoredGroup) {
-    if group.members.bytes() + 2 * PLAIN_COMMAND_BYTES_MAX < FRAME_BYTES_MAX {
-        return;
-    }
-    match &mut group.members {
-        StoredMembers::Classic(generation) => {
-            let members = generation.members.iter_mut();
-            members.for_each(|member| member.metadata = Default::default());
-        }
-        StoredMembers::Consumer(consumers) => {
-            let members = consumers.members.iter_mut();
-            members.for_each(|member| member.topics = Default::default());
-        }
-        StoredMembers::Roster(roster) => {
-            for member in &mut roster.members {
-                if let RosterMember::Share(member) = member {
-                    member.topics = Default::default();
-                }
-            }
-        }
-    }
 }

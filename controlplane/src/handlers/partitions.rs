@@ -7,9 +7,9 @@ use crate::limits::IN_SYNC_CHANGES_PER_COMMAND;
 use crate::meta::MetaState;
 use control_api::calls::{
     AlterPartitions, BeginEpochs, ChangeStorage, CommitLogStarts, DescribeRecovery,
-    DescribeReplicaHealth, DescribeStorage, DiskCheck, ElectLeaders, FindEligibleReplicas, Handler,
-    ListReassignments, Outcome, PartitionsFailed, ReassignPartitions, ReportDiskGeneration,
-    ReportReplicas, ReportUnflushed,
+    DescribeReplicaHealth, DescribeStorage, DiskCheck, ElectLeaders, Handler, ListReassignments,
+    Outcome, PartitionsFailed, ReassignPartitions, ReportDiskGeneration, ReportReplicas,
+    ReportUnflushed,
 };
 use control_api::ids::BrokerId;
 use control_api::image::BrokerRecord;
@@ -99,16 +99,6 @@ impl<B: Backend> Handler<ReassignPartitions> for Handlers<B> {
 impl<B: Backend> Handler<ListReassignments> for Handlers<B> {
     async fn handle(&self, _: ListReassignments) -> Outcome<ListReassignments> {
         self.scan_meta(MetaState::reassignments).await
-    }
-}
-
-impl<B: Backend> Handler<FindEligibleReplicas> for Handlers<B> {
-    async fn handle(&self, call: FindEligibleReplicas) -> Outcome<FindEligibleReplicas> {
-        self.scan_meta(move |state| {
-            let eligible = |(topic, number)| state.eligible(topic, number).to_vec();
-            call.0.into_iter().map(eligible).collect()
-        })
-        .await
     }
 }
 

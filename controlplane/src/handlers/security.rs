@@ -2,14 +2,12 @@
 
 use super::{Backend, Handlers, RaftGroup};
 use crate::command::{MetaCommand, PLAIN_COMMAND_BYTES_MAX};
-use crate::meta::MetaState;
 use control_api::calls::{
     AlterQuotas, AlterUsers, CreateAcls, DeleteAcls, DescribeSecurity, Handler, Outcome, Results,
     SetEndpoints,
 };
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
-use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::partitions::in_sync_needed;
 use control_api::security::acl::Acl;
@@ -258,6 +256,7 @@ mod tests {
     use super::*;
     use crate::command::proposed;
     use crate::testing::security::{acl, quota_change, user_change};
+    use control_api::level::Level;
     use control_api::security::NAME_BYTES_MAX;
 
     fn check_split<T: Item>(item: T, count: usize) {

@@ -1,6 +1,6 @@
 //! Topics and configs.
 
-use super::{Backend, Handlers, RaftGroup};
+use super::{Backend, Handlers};
 use crate::command::MetaCommand;
 use crate::proposal;
 use control_api::calls::{

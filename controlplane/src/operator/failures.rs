@@ -3,7 +3,6 @@
 use super::answers::TIME_MAX;
 use control_api::calls::DescribeFailures;
 use control_api::client::ControlClient;
-use control_api::image::MetadataImage;
 use process_support::printable::Printable;
 
 /// `status` reports elsewhere that the controllers have no leader.

@@ -7,7 +7,6 @@ use control_api::calls::DescribeMirrors;
 use control_api::client::ControlClient;
 use control_api::handover::Handover;
 use control_api::ids::TopicId;
-use control_api::image::MetadataImage;
 use control_api::mirror::{MirrorState, MirrorStatus, MirroredTopicStatus, StopReason};
 use process_support::printable::Printable;
 use serde_json::{Value, json};

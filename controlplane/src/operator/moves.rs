@@ -5,7 +5,6 @@ use super::decommission;
 use super::health::some;
 use super::waiting::{ASK_TIME_MAX, LOOK_PAUSE, how_far, metadata};
 use crate::balance::{Access, Broker, Plan, balance_fully, is_reordering};
-use crate::rules::Rules;
 use anyhow::{Context, bail, ensure};
 use control_api::calls::{ListReassignments, ReassignPartitions};
 use control_api::client::ControlClient;

@@ -9,7 +9,6 @@ use control_api::calls::DescribeReplicaHealth;
 use control_api::client::ControlClient;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
-use control_api::level::Level;
 use control_api::partitions::min_isr_cap;
 use control_api::partitions::topic_config;
 use control_api::replica_health::PartitionHealth;

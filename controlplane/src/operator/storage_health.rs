@@ -5,7 +5,7 @@ use super::health::{some, topic_name};
 use super::partition_health::Findings;
 use super::recovery::{self, Recoveries};
 use super::table::Table;
-use anyhow::{Context, bail};
+use anyhow::Context;
 use control_api::calls::{ChangeStorage, DescribeStorage, Status};
 use control_api::client::ControlClient;
 use control_api::ids::TopicId;

@@ -3,7 +3,7 @@
 use super::answers::{Answer, Answers, Form, TIME_MAX, newest};
 use super::backup::{self, TopicRestoreRequest};
 use super::waiting::{ASK_TIME_MAX, metadata};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use config_tables::backup::BackupConfig;
 use control_api::backup::BackupSummary;
 use control_api::calls::RestoreTopic;

@@ -1,9 +1,9 @@
 //! Lists, creates and deletes SCRAM users through the controllers, which needs no broker and no Kafka login.
 
-use super::answers::{Answer, Form, TIME_MAX, print};
+use super::answers::{Answer, Form, print};
 use super::table::Table;
 use anyhow::{Context, bail};
-use control_api::calls::{AlterUsers, DescribeSecurity, Status};
+use control_api::calls::{AlterUsers, DescribeSecurity};
 use control_api::client::ControlClient;
 use control_api::security::UserSummary;
 use control_api::security::scram::{ScramCredential, ScramMechanism, UserChange};

@@ -1,6 +1,6 @@
 //! Checks on compaction settings that need  a resource's other configs.
 
-use config_tables::topic_config::{check_compaction_lags, enables_compaction};
+use config_tables::topic_config::check_compaction_lags;
 use control_api::message::{ConfigChange, ConfigOperation, ControlError};
 use std::collections::BTreeMap;
 

@@ -1,12 +1,10 @@
 //! Checks on connection limits that need  a broker's other configs.
 
 use config_tables::connection_limits::{
-    MAX_CONNECTION_CREATION_RATE, MAX_CONNECTIONS_PER_IP, MAX_CONNECTIONS_PER_IP_OVERRIDES,
-    parse_overrides, split_listener_key,
+    MAX_CONNECTIONS_PER_IP, MAX_CONNECTIONS_PER_IP_OVERRIDES, parse_overrides, split_listener_key,
 };
 use config_tables::topic_config::{broker_configs, broker_value};
 use control_api::image::MetadataImage;
-use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError};
 use std::collections::BTreeMap;
 
@@ -64,7 +62,7 @@ mod tests {
     use super::*;
     use crate::proposal::config_changes;
 
-    fn is_accepted( settings: &[(&str, &str)]) -> bool {
+    fn is_accepted(settings: &[(&str, &str)]) -> bool {
         let image = MetadataImage::default();
         let set =
             |(name, value): &(&str, &str)| ConfigOperation::Set((*name).into(), (*value).into());

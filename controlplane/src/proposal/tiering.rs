@@ -2,9 +2,7 @@
 
 use crate::meta::config_items;
 use config_tables::backup;
-use config_tables::topic_config::{
-    REMOTE_STORAGE_ENABLE, check_tiering, check_tiering_defaults, enables_tiering,
-};
+use config_tables::topic_config::{check_tiering, check_tiering_defaults};
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use control_api::level::Level;

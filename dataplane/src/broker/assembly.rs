@@ -17,7 +17,7 @@ use crate::partition::admission::lease::Lease;
 use crate::partition::placement::routes::ShardId;
 use crate::replica::failures::FailureHistory;
 use crate::replica::throttle::Throttles;
-use crate::security::{DEFAULT_LISTENER, Security};
+use crate::security::Security;
 use crate::server::{Server, ServerParts, write_caching};
 use crate::settings::ShardSettings;
 use crate::shard::mesh::{Receiver, Sender, inbox};

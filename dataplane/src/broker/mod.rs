@@ -28,7 +28,7 @@ use self::http::Pages;
 use crate::broker::config::BrokerConfig;
 use crate::broker::data_directory::DataDirectory;
 use crate::broker::kept_tails::{KeptTails, ListedTail};
-use crate::control::disk_file::{BOOT_FILE, DISK_FILE, boot_of_host, format_disk, open_disk};
+use crate::control::disk_file::{DISK_FILE, boot_of_host, format_disk, open_disk};
 use crate::control::stray_report::StrayReporter;
 use crate::control::{Controllers, Link, LinkError, LinkMetrics, TokioDoor, load_image};
 use crate::io::objects::client::{StoreClient, StoreThreads, UploadOptions};

@@ -10,9 +10,9 @@ use crate::task::calls::CallId;
 use control_api::frame::{self, ControlFrameReader, KIND_REQUEST, KIND_RESPONSE, KIND_UPDATE};
 use control_api::handshake::{self, Party};
 use control_api::heartbeat::HeartbeatResponse;
-use control_api::ids::{BrokerEpoch, BrokerId, Incarnation, TopicId};
+use control_api::ids::{BrokerEpoch, BrokerId, Incarnation};
 use control_api::level::{Level, Levels};
-use control_api::message::{MetadataUpdate, OffsetCommit};
+use control_api::message::MetadataUpdate;
 use control_api::secret::Secret;
 use control_api::secured::Credentials;
 use process_support::data_files::PinnedPath;
@@ -167,7 +167,6 @@ fn start_link(
             },
             stored_index: Arc::default(),
             endpoints: Vec::new(),
-            needs_endpoints: false,
             stored: MetadataImage::default(),
             shards: vec![shard],
             inbox,
@@ -196,24 +195,10 @@ fn some_call() -> CallId<ControlAnswer> {
 
 /// A shard's request that the controllers have much to do with.
 fn commit(call: CallId<ControlAnswer>) -> ControlMessage {
-    let commit = OffsetCommit {
-        group: "g".into(),
-        topic: TopicId([7; 16]),
-        partition: 0,
-        offset: 1,
-        leader_epoch: -1,
-        metadata: String::new(),
-        timestamp_ms: 0,
-        coordinator_epoch: 1,
-        generation: -1,
-        retention_ms: -1,
-    };
     ControlMessage::Call {
         from: ShardId(0),
         call,
-        request: Request::CommitOffsets {
-            commits: vec![commit],
-        },
+        request: Request::ChangeGroups(Vec::new()),
     }
 }
 

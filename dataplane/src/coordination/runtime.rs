@@ -18,7 +18,7 @@ use control_api::calls::ClaimCoordinators;
 use control_api::groups::CoordinatorClaim;
 use control_api::ids::BrokerId;
 use control_api::message::ControlError;
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 

@@ -8,11 +8,11 @@
 use super::fair_queue::FairQueue;
 use super::request_size::RequestSize;
 use crate::io::{Instant, Io};
-use crate::messages::group::{Change, Commit};
+use crate::messages::group::Commit;
 use crate::shard::peers::Peers;
-use control_api::calls::{ChangeGroups, CommitOffsets, DeleteGroups, DeleteOffsets};
+use control_api::calls::ChangeGroups;
 use control_api::groups::{GroupAction, GroupChange, PartitionOffset};
-use control_api::message::{ControlError, OffsetCommit};
+use control_api::message::ControlError;
 use control_api::transactions::StagedOffsets;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

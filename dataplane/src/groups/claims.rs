@@ -5,7 +5,7 @@ use crate::coordination::runtime::StateMachine;
 use crate::io::Io;
 use crate::shard::peers::Peers;
 use crate::task::pace::Pace;
-use control_api::calls::{LoadGroupPage, LoadGroups};
+use control_api::calls::LoadGroupPage;
 use control_api::groups::parts::PageStart;
 use control_api::groups::{CoordinatorClaim, StoredGroup};
 use control_api::image::coordinator_shard;

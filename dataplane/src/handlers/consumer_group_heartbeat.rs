@@ -13,7 +13,6 @@ use crate::request::respond::{respond, respond_in_turns};
 use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use control_api::ids::TopicId;
-use control_api::level::Level;
 use control_api::security::acl::{Operation, ResourceType};
 use std::collections::BTreeMap;
 use topic_pattern::{PatternError, TopicPattern};

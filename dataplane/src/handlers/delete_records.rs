@@ -13,8 +13,6 @@ use crate::shard::question::Question;
 use crate::task::pace::Pace;
 use config_tables::topic_config::Origin;
 use control_api::audit::Change;
-use control_api::image::MetadataImage;
-use control_api::level::Level;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use wire::messages::delete_records::{
@@ -146,40 +144,5 @@ async fn delete<I: Io>(
             let ask = |call| Question::DeleteRecords(call, key, before, deadline);
             shard.peers.ask(other, ask).await.flatten()
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use control_api::ids::{BrokerId, LeaderEpoch, PartitionEpoch, TopicId};
-    use control_api::image::{PartitionRecord, TopicRecord};
-
-    #[test]
-    fn a_partition_with_one_replica_has_no_followers() {
-        let with = |replicas: &[i32]| PartitionRecord {
-            replicas: replicas.iter().map(|id| BrokerId(*id)).collect(),
-            in_sync: Vec::new(),
-            leader: None,
-            leader_epoch: LeaderEpoch(0),
-            partition_epoch: PartitionEpoch(0),
-        };
-        let id = TopicId([1; 16]);
-        let topic = TopicRecord {
-            id,
-            name: "t".to_owned(),
-            partitions: vec![with(&[1]), with(&[1, 2])],
-            configs: Default::default(),
-        };
-        let mut image = MetadataImage::default();
-        image.topics.insert(id, topic);
-        let refused = |partition| {
-            let key = PartitionKey {
-                topic: id,
-                partition,
-            };
-            has_followers(&image, key)
-        };
-        assert_eq!([0, 1, 2, -1].map(refused), [false, true, false, false]);
     }
 }

@@ -20,7 +20,6 @@ use crate::task::pace::Pace;
 use control_api::groups::PartitionOffset;
 use control_api::ids::TopicId;
 use control_api::image::{MetadataImage, TopicRecord};
-use control_api::level::Level;
 use control_api::security::acl::{Operation, ResourceType};
 use futures::channel::oneshot;
 use std::rc::Rc;

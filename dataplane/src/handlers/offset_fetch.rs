@@ -18,7 +18,6 @@ use crate::task::pace::Pace;
 use control_api::calls::{FetchOffsets, FetchStableOffsets, MetadataIndex};
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
-use control_api::level::Level;
 use control_api::message::{CommittedOffset, OffsetSelection};
 use control_api::security::acl::{Operation, ResourceType};
 use control_api::transactions::{PartitionId, StableOffsets};

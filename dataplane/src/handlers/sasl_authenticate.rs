@@ -6,7 +6,7 @@ use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::{append_gather, respond};
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use wire::ErrorCode;
 use wire::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 
@@ -14,12 +14,12 @@ use wire::messages::sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticat
 pub(crate) const VERSIONS: Versions = 0..=2;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &SaslAuthenticateRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    let reply = sasl_login::advance(shard, context.peer, request.auth_bytes).await?;
+    let reply = sasl_login::advance(services, context.peer, request.auth_bytes).await?;
     let refusal = |error: ErrorCode, message| SaslAuthenticateResponse {
         error_code: error as i16,
         error_message: Some(message),
@@ -47,12 +47,12 @@ pub(crate) async fn handle<I: Io>(
 
 /// Handles a frame that is a bare SASL message. This form has no error response, so a failure only closes the connection.
 pub(crate) async fn handle_raw<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     peer: &Peer,
     token: &[u8],
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    match sasl_login::advance(shard, peer, token).await? {
+    match sasl_login::advance(services, peer, token).await? {
         Reply::Message { text, .. } => {
             let length = (text.len() as u32).to_be_bytes();
             append_gather(answer, Gather::of([&length[..], text.as_bytes()].concat()));

@@ -6,7 +6,7 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond;
 use crate::security::sasl::{Failure, Handshake, Mechanism};
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use wire::messages::sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
 use wire::{Array, ErrorCode};
 
@@ -14,7 +14,7 @@ use wire::{Array, ErrorCode};
 pub(crate) const VERSIONS: Versions = 0..=1;
 
 pub(crate) async fn handle<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     context: &RequestContext<'_>,
     request: &SaslHandshakeRequest<'_>,
     answer: &mut Gather,
@@ -25,13 +25,13 @@ pub(crate) async fn handle<I: Io>(
         let enabled = server.mechanisms();
         let named = Mechanism::from_name(request.mechanism);
         let chosen = named.filter(|mechanism| enabled.contains(mechanism));
-        let (is_raw, now) = (context.version() == 0, shard.io.now());
+        let (is_raw, now) = (context.version() == 0, services.io.now());
         let outcome = peer.sasl.borrow_mut().handshake(chosen, is_raw, now);
         error = match outcome {
             Handshake::Accepted => ErrorCode::None,
             Handshake::IllegalState => ErrorCode::IllegalSaslState,
             Handshake::UnsupportedMechanism => {
-                let attempt = Attempt::new(shard, peer, server, named);
+                let attempt = Attempt::new(services, peer, server, named);
                 attempt.report(&Failure::UnsupportedMechanism, None);
                 attempt.close_after_delay().await;
                 ErrorCode::UnsupportedSaslMechanism

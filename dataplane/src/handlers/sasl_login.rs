@@ -13,7 +13,7 @@ use crate::security::sasl::{
     Failure, INVALID_TOKEN, JwtValidator, MESSAGE_BYTES_MAX, Mechanism, SaslServer, Step,
     TokenError,
 };
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::log_limit::LogLimit;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -44,7 +44,7 @@ pub(super) enum Reply {
 }
 
 pub(super) async fn advance<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     peer: &Peer,
     message: &[u8],
 ) -> Result<Reply, RequestError> {
@@ -52,7 +52,7 @@ pub(super) async fn advance<I: Io>(
     let (Some(server), Some((mechanism, step))) = (&peer.listener.sasl, step) else {
         return Ok(Reply::NoExchange);
     };
-    let attempt = Attempt::new(shard, peer, server, Some(mechanism));
+    let attempt = Attempt::new(services, peer, server, Some(mechanism));
     let is_reported = matches!(step, Step::Acknowledgement(_));
     let evaluated = attempt.evaluate(mechanism, step, message).await;
     match evaluated.and_then(|progress| attempt.apply(progress)) {
@@ -69,7 +69,7 @@ pub(super) async fn advance<I: Io>(
         Err(LoginError::Unavailable(error)) => {
             peer.sasl.borrow_mut().fail();
             attempt.count(LoginResult::Unavailable);
-            if let Some(suppressed) = LOG_LIMIT.with(|limit| limit.allow(shard.io.now())) {
+            if let Some(suppressed) = LOG_LIMIT.with(|limit| limit.allow(services.io.now())) {
                 tracing::warn!(client = %peer, %error, suppressed, "cannot check a login; closing the connection");
             }
             Err(RequestError::LoginAborted)
@@ -120,7 +120,7 @@ impl From<io::Error> for LoginError {
 
 /// One connection's attempt to log in.
 pub(super) struct Attempt<'a, I: Io> {
-    shard: &'a Shard<I>,
+    services: &'a Services<I>,
     peer: &'a Peer,
     server: &'a SaslServer,
     mechanism: &'static str,
@@ -129,13 +129,13 @@ pub(super) struct Attempt<'a, I: Io> {
 
 impl<'a, I: Io> Attempt<'a, I> {
     pub(super) fn new(
-        shard: &'a Shard<I>,
+        services: &'a Services<I>,
         peer: &'a Peer,
         server: &'a SaslServer,
         mechanism: Option<Mechanism>,
     ) -> Self {
         Attempt {
-            shard,
+            services,
             peer,
             server,
             mechanism: mechanism.map_or("other", Mechanism::name),
@@ -146,7 +146,7 @@ impl<'a, I: Io> Attempt<'a, I> {
     /// Counts and logs a failure.
     pub(super) fn report(&self, failure: &Failure, user: Option<&str>) {
         self.count(LoginResult::Failure);
-        if let Some(suppressed) = LOG_LIMIT.with(|limit| limit.allow(self.shard.io.now())) {
+        if let Some(suppressed) = LOG_LIMIT.with(|limit| limit.allow(self.services.io.now())) {
             let name = user.unwrap_or("-").chars();
             let name: String = name.take(LOGGED_NAME_CHARS_MAX).collect();
             tracing::warn!(
@@ -162,14 +162,17 @@ impl<'a, I: Io> Attempt<'a, I> {
 
     pub(super) async fn close_after_delay(&self) {
         self.peer.sasl.borrow_mut().fail();
-        let io = &self.shard.io;
+        let io = &self.services.io;
         let deadline = io.now().after_ms(self.server.failure_delay_ms());
         io.sleep_until(deadline).await;
         self.peer.close_after_response();
     }
 
     fn count(&self, result: LoginResult) {
-        let (metrics, listener) = (&self.shard.metrics.families.sasl, &self.peer.listener.name);
+        let (metrics, listener) = (
+            &self.services.metrics.families.sasl,
+            &self.peer.listener.name,
+        );
         metrics.count_login(listener, self.mechanism, self.is_reauthentication, result);
     }
 
@@ -212,7 +215,7 @@ impl<'a, I: Io> Attempt<'a, I> {
                 }
                 peer.set_principal(principal);
                 let session_ms = self.server.session_ms(credential_ms);
-                let expires_at = session_ms.map(|ms| self.shard.io.now().after_ms(ms));
+                let expires_at = session_ms.map(|ms| self.services.io.now().after_ms(ms));
                 peer.sasl.borrow_mut().complete(expires_at);
                 self.count(LoginResult::Success);
                 (text, session_ms.unwrap_or(0))
@@ -225,7 +228,7 @@ impl<'a, I: Io> Attempt<'a, I> {
         let PlainMessage { user, password } = PlainMessage::parse(message)?;
         let (credential, password) = (self.credential(user, None), password.to_owned());
         let verify = move || plain::verify(&credential, password.as_bytes());
-        let verified = self.shard.io.run_blocking(verify).await?;
+        let verified = self.services.io.run_blocking(verify).await?;
         verified.map_err(|failure| LoginError::of(user, failure))?;
         Ok(Progress::Verified {
             user: user.to_owned(),
@@ -238,7 +241,7 @@ impl<'a, I: Io> Attempt<'a, I> {
         let first = ClientFirst::parse(message)?;
         let credential = self.credential(&first.user, Some(scram));
         let mut nonce = [0; NONCE_BYTES];
-        self.shard.io.fill_nonce(&mut nonce)?;
+        self.services.io.fill_nonce(&mut nonce)?;
         let exchange = Exchange::new(first, &credential, &URL_SAFE_NO_PAD.encode(nonce));
         Ok(Progress::Challenge {
             text: exchange.server_first().to_owned(),
@@ -263,7 +266,7 @@ impl<'a, I: Io> Attempt<'a, I> {
         validator: &Arc<JwtValidator>,
         message: &[u8],
     ) -> Result<Progress, LoginError> {
-        let (io, message) = (&self.shard.io, BearerMessage::parse(message)?);
+        let (io, message) = (&self.services.io, BearerMessage::parse(message)?);
         let validate = || {
             let (validator, token) = (validator.clone(), message.token.to_owned());
             io.run_blocking(move || validator.validate(&token))
@@ -309,11 +312,11 @@ impl<'a, I: Io> Attempt<'a, I> {
 
     fn credential(&self, user: &str, wanted: Option<ScramMechanism>) -> Credential {
         let no_secret = Secret::none();
-        let secret = match &self.shard.secret {
+        let secret = match &self.services.secret {
             SecretSource::File(secret) => secret,
             SecretSource::None | SecretSource::Tls(_) => &no_secret,
         };
-        self.shard.with_image(|image| {
+        self.services.with_image(|image| {
             let users = Users {
                 users: &image.security.users,
                 secret,

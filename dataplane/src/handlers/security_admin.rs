@@ -2,7 +2,6 @@
 
 use super::admin::{self, Refusal};
 use super::audit;
-use super::staleness::Staleness;
 use crate::io::Io;
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::access::Access;
@@ -11,7 +10,6 @@ use crate::task::pace::Pace;
 use control_api::calls::{self, Call};
 use control_api::frame::REQUEST_BYTES_MAX;
 use control_api::image::MetadataImage;
-use control_api::message::ControlError;
 use control_api::security::SecurityImage;
 
 /// How long a response waits for the committed change to reach this broker.
@@ -50,8 +48,7 @@ pub(super) fn outcome_at<T>(results: &Results<T>, index: usize) -> (i16, Option<
 }
 
 /// Copies the valid items for a controller request, unless the controllers could not decode it.
-pub(super) async fn valid_items<I: Io, T: Item>(
-    services: &Services<I>,
+pub(super) async fn valid_items<T: Item>(
     planned: &[Result<T, Refusal>],
 ) -> Result<Vec<T>, Refusal> {
     let (mut items, mut bytes, mut pace) = (Vec::new(), ITEM_OVERHEAD_BYTES, Pace::default());
@@ -98,7 +95,7 @@ pub(super) async fn submit<I: Io, T: Item, C: Call<Reply = calls::Results>>(
     planned: &[Result<T, Refusal>],
     request: impl FnOnce(Vec<T>) -> C,
 ) -> Results<()> {
-    let items = valid_items(services, planned).await?;
+    let items = valid_items(planned).await?;
     let responses = audit::call_batch(services, access, request(items)).await;
     Ok(admin::merge(verdicts(planned), responses))
 }

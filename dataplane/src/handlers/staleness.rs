@@ -5,7 +5,7 @@
 
 use super::admin::Refusal;
 use crate::io::Io;
-use crate::shard::Shard;
+
 use crate::shard::services::Services;
 use wire::{ApiKey, ErrorCode};
 
@@ -13,16 +13,16 @@ use wire::{ApiKey, ErrorCode};
 const WAIT_MS_MAX: u64 = 5_000;
 
 /// Reads do not wait: what they find in the stored metadata is committed.
-pub(crate) async fn wait_for_current_metadata<I: Io>(shard: &Shard<I>, api: ApiKey) {
+pub(crate) async fn wait_for_current_metadata<I: Io>(services: &Services<I>, api: ApiKey) {
     let is_read = matches!(
         api,
         ApiKey::ApiVersions | ApiKey::Fetch | ApiKey::ListOffsets | ApiKey::OffsetForLeaderEpoch
     );
-    if !is_read && !shard.metadata.is_complete() {
-        let deadline = shard.started_at.after_ms(WAIT_MS_MAX);
-        shard
+    if !is_read && !services.metadata.is_complete() {
+        let deadline = services.started_at.after_ms(WAIT_MS_MAX);
+        services
             .metadata
-            .wait_until(deadline, || shard.metadata.is_complete())
+            .wait_until(deadline, || services.metadata.is_complete())
             .await;
     }
 }

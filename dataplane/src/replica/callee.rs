@@ -155,7 +155,7 @@ async fn handle<I: Io>(shard: &Shard<I>, request: BrokerRequest) -> BrokerRespon
             BrokerResponse::Probed(probe::respond(&shard.services, broker, &topics))
         }
         BrokerRequest::Backup(request) => {
-            BrokerResponse::Backup(shard.backup.ask_shards(&request).await)
+            BrokerResponse::Backup(shard.tiering.backup.ask_shards(&request).await)
         }
         BrokerRequest::Admit(request) => match router.admit_here(request).await {
             Ok(admitted) => BrokerResponse::Admitted(admitted),

@@ -75,7 +75,7 @@ impl<I: Io> Caller<I> {
                 return (self.failures).failed(io.now(), Some(peer), error.cause(), &error);
             }
         };
-        let memory = shard.replica_frame_memory.clone();
+        let memory = shard.replication.frame_memory.clone();
         let link = Link::new(io.clone(), stream, memory, Role::Caller);
         let replaced = connect::replaced(shard, peer, welcome.incarnation, (&host, port));
         let watching = select::either(replaced, self.failures.watch_recovery(io, peer));

@@ -39,7 +39,7 @@ pub(super) async fn open<I: Io>(
         let stream = match &security.replication_tls {
             None => Stream::plain(socket),
             Some(tls) => {
-                let memory = &shard.replica_frame_memory;
+                let memory = &shard.replication.frame_memory;
                 let connected = Stream::connect(io, socket, tls, host, memory).await;
                 connected.map_err(|error| HandshakeError::Transport(address, error))?
             }

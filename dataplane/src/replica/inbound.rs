@@ -53,7 +53,7 @@ impl<I: Io> Inbound<I> {
                 return self.report(purpose, claimed, address, error.cause(), &error);
             }
         };
-        let memory = shard.replica_frame_memory.clone();
+        let memory = shard.replication.frame_memory.clone();
         if purpose == Purpose::Calls {
             let link = Link::new(io.clone(), stream, memory, Role::Callee);
             let recovery = self.call_failures.watch_recovery(io, leader);

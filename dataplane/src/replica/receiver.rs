@@ -4,7 +4,6 @@
 //! them. Both end with the connection; the leader opens another.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::io;
 use std::rc::Rc;
 

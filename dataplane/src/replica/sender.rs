@@ -256,7 +256,7 @@ impl<I: Io> Sender<I> {
             let now = self.io.now();
             self.end_pauses();
             // Consumers that read from followers wait for the high watermark.
-            if self.shard.selects_replicas.get() {
+            if self.shard.replication.selects_replicas.get() {
                 self.news.release_deferred();
             }
             let seen = self.news.changed.generation();

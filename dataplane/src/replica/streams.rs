@@ -125,7 +125,7 @@ pub async fn run<I: Io>(shard: Rc<Shard<I>>, history: FailureHistory, throttles:
     }
     loop {
         let seen = shard.metadata.changed.generation();
-        let newly_led = shard.newly_led.take();
+        let newly_led = shard.replication.newly_led.take();
         for (key, partition) in newly_led {
             streams.lead(key, partition);
         }
@@ -435,7 +435,7 @@ impl<I: Io> Streams<I> {
     ) -> bool {
         let configs = configs_of_broker(image, self.shard.broker);
         let threshold_ms = broker_value(&configs, REPLICA_SLOW_MS).parse().unwrap_or(0);
-        for broker in self.shard.resigned_leaders.take() {
+        for broker in self.shard.replication.resigned_leaders.take() {
             self.slow.verdicts.borrow_mut().begin_probation(broker, now);
         }
         let active = led.filter(|led| {
@@ -604,7 +604,7 @@ async fn keep<I: Io>(
                 broker.incarnation.set(Some(welcome.incarnation));
                 (broker.answered.borrow_mut()).insert(to_shard, welcome.incarnation);
                 let opened = io.now();
-                let memory = streams.shard.replica_frame_memory.clone();
+                let memory = streams.shard.replication.frame_memory.clone();
                 let link = Link::new(io.clone(), stream, memory, Role::Leader);
                 let replaced =
                     connect::replaced(shard, broker.id, welcome.incarnation, (&host, port));

@@ -165,7 +165,8 @@ impl<I: Io> Server<I> {
                     address,
                     hello,
                 } => {
-                    let stream = Stream::take_over(&shard.io, handoff, &shard.replica_frame_memory);
+                    let stream =
+                        Stream::take_over(&shard.io, handoff, &shard.replication.frame_memory);
                     shard
                         .io
                         .spawn(inbound.clone().serve(stream, address, hello));

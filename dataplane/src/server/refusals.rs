@@ -1,7 +1,7 @@
 //! Tells the controllers what this shard refuses at its limits, so that `status` shows it.
 
 use crate::io::{Instant, Io};
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::calls::ReportFailure;
 use control_api::failures::FailureKind;
 use control_api::level::Level;
@@ -18,21 +18,26 @@ pub(super) struct Refusals {
 
 impl Refusals {
     /// Does nothing if this kind was reported a moment ago. The caller writes the log line.
-    pub(super) fn report<I: Io>(&self, shard: &Shard<I>, kind: FailureKind, text: impl Display) {
-        let now = shard.io.now();
+    pub(super) fn report<I: Io>(
+        &self,
+        services: &Services<I>,
+        kind: FailureKind,
+        text: impl Display,
+    ) {
+        let now = services.io.now();
         let mut next_reports = self.next_reports.borrow_mut();
         let next_report = next_reports.entry(kind).or_default();
-        let level = shard.with_image(|image| image.feature_level);
+        let level = services.with_image(|image| image.feature_level);
         if now < *next_report || level < Level::SAFE_DEFAULTS {
             return;
         }
         *next_report = now.after_ms(REPORT_INTERVAL_MS);
         let report = ReportFailure {
-            broker: shard.broker,
+            broker: services.broker,
             kind,
             text: text.to_string(),
         };
-        let peers = shard.peers.clone();
-        (shard.io).spawn(async move { drop(peers.call_controller(report).await) });
+        let peers = services.peers.clone();
+        (services.io).spawn(async move { drop(peers.call_controller(report).await) });
     }
 }

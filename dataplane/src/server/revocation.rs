@@ -9,12 +9,12 @@ use crate::connection::peer::Peer;
 use crate::io::Io;
 use crate::security::sasl::Mechanism;
 use crate::server::clients::Clients;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 
 /// Why the client must not be served, if so.
-pub(super) fn reason<I: Io>(shard: &Shard<I>, peer: &Peer) -> Option<&'static str> {
-    shard.with_image(|image| {
-        if has_unenforced_acls(shard, image) {
+pub(super) fn reason<I: Io>(services: &Services<I>, peer: &Peer) -> Option<&'static str> {
+    services.with_image(|image| {
+        if has_unenforced_acls(services, image) {
             return Some("the cluster has ACLs, and this broker has no authorizer");
         }
         let credentials = || image.security.users.get(peer.principal().name());
@@ -29,22 +29,23 @@ pub(super) fn reason<I: Io>(shard: &Shard<I>, peer: &Peer) -> Option<&'static st
 
 /// Call it after the shard has replaced the image `before`.
 pub(super) fn close_revoked<I: Io>(clients: &Clients<I>, before: &MetadataImage) {
-    let shard = &clients.shard;
-    let image = shard.image();
-    if image.security.users.ptr_eq(&before.security.users) && !has_unenforced_acls(shard, &image) {
+    let services = &clients.shard;
+    let image = services.image();
+    if image.security.users.ptr_eq(&before.security.users) && !has_unenforced_acls(services, &image)
+    {
         return;
     }
     for client in clients.connections.clients() {
-        let Some(reason) = reason(shard, &client.peer) else {
+        let Some(reason) = reason(services, &client.peer) else {
             continue;
         };
         // Requests that were received already must not be served either.
         client.peer.sasl.borrow_mut().fail();
-        shard.io.shutdown(client.stream.socket());
+        services.io.shutdown(client.stream.socket());
         super::login::log(clients, &client.peer, &reason);
     }
 }
 
-fn has_unenforced_acls<I: Io>(shard: &Shard<I>, image: &MetadataImage) -> bool {
-    shard.security.refuses_acls() && !image.security.acls.is_empty()
+fn has_unenforced_acls<I: Io>(services: &Services<I>, image: &MetadataImage) -> bool {
+    services.security.refuses_acls() && !image.security.acls.is_empty()
 }

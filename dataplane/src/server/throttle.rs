@@ -13,7 +13,7 @@ use crate::security::quota::{QuotaClient, Usage};
 use crate::server::clients::Client;
 use crate::server::pending::{PendingRequest, Started};
 use crate::server::{dispatch, quota_wait};
-use crate::shard::Shard;
+use crate::shard::services::Services;
 
 /// A muted connection does not notice that its client has gone. Reservations hold a client to the rest of a longer throttle time.
 const MUTE_MS_MAX: u32 = 30_000;
@@ -21,8 +21,8 @@ const MUTE_MS_MAX: u32 = 30_000;
 const SHARE_THROTTLE_MS_MAX: u32 = 250;
 
 #[inline]
-pub(super) fn has_quotas<I: Io>(shard: &Shard<I>) -> bool {
-    shard.with_image(|image| !image.security.quotas.is_empty())
+pub(super) fn has_quotas<I: Io>(services: &Services<I>) -> bool {
+    services.with_image(|image| !image.security.quotas.is_empty())
 }
 
 /// As [`dispatch::begin`]. The response leaves at once, and this returns when the connection is no longer muted.
@@ -32,25 +32,25 @@ pub(super) async fn begin<I: Io>(
     mut frame: Frame,
     mut started: Started,
 ) -> Result<Instant, RequestError> {
-    let (shard, peer) = (&client.clients.shard, &client.peer);
+    let (services, peer) = (&client.clients.shard, &client.peer);
     let (header, request_bytes) = (read_header(&frame), frame.bytes());
     if let Some((api, client_id)) = &header {
         let who = peer.quota_client(Some(client_id));
-        let arrived = shard.io.now();
+        let arrived = services.io.now();
         quota_wait::for_request_quota(client, who, *api, frames, &mut frame).await;
         if *api == ApiKey::Produce {
             quota_wait::for_produce_quota(client, who, frames, &mut frame).await?;
         }
-        started.at = shard.io.now();
+        started.at = services.io.now();
         count_delay(client, started.at.nanos_since(arrived) / 1_000_000);
         if *api == ApiKey::ShareFetch {
-            let quotas = &shard.security.quotas;
-            let metrics = &shard.metrics.families.quotas;
-            shard.with_image(|image| quotas.update_share_pause(image, who, started.at, metrics));
+            let quotas = &services.security.quotas;
+            let metrics = &services.metrics.families.quotas;
+            services.with_image(|image| quotas.update_share_pause(image, who, started.at, metrics));
         }
     }
     let beginning = dispatch::begin(client, frames, frame, started);
-    let (begun, cpu_nanos) = with_cpu_time(&shard.io, beginning).await;
+    let (begun, cpu_nanos) = with_cpu_time(&services.io, beginning).await;
     let begun = begun?;
     let Some((api, client_id)) = header else {
         return Ok(begun);
@@ -71,7 +71,7 @@ pub(super) async fn begin<I: Io>(
         _ => {}
     }
     let who = peer.quota_client(Some(&client_id));
-    let ms = charge(shard, who, api, usage, begun);
+    let ms = charge(services, who, api, usage, begun);
     if ms == 0 {
         return Ok(begun);
     }
@@ -83,8 +83,8 @@ pub(super) async fn begin<I: Io>(
     count_delay(client, ms.min(MUTE_MS_MAX).into());
     frames.release_buffers();
     let muted_until = begun.after_ms(ms.min(MUTE_MS_MAX).into());
-    shard.io.sleep_until(muted_until).await;
-    Ok(shard.io.now())
+    services.io.sleep_until(muted_until).await;
+    Ok(services.io.now())
 }
 
 fn count_delay<I: Io>(client: &Client<I>, ms: u64) {
@@ -95,15 +95,16 @@ fn count_delay<I: Io>(client: &Client<I>, ms: u64) {
 
 /// Returns the throttle time.
 fn charge<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     who: QuotaClient<'_>,
     api: ApiKey,
     usage: Usage,
     now: Instant,
 ) -> u32 {
-    let quotas = &shard.security.quotas;
-    shard.with_image(|image| {
-        let record = |usage| quotas.record(image, who, usage, now, &shard.metrics.families.quotas);
+    let quotas = &services.security.quotas;
+    services.with_image(|image| {
+        let record =
+            |usage| quotas.record(image, who, usage, now, &services.metrics.families.quotas);
         if api != ApiKey::ShareFetch {
             return record(usage);
         }

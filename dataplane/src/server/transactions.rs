@@ -3,21 +3,21 @@
 use crate::io::Io;
 use crate::messages::transaction::{CoordinatorAnswer, CoordinatorRequest};
 use crate::partition::placement::routes::ShardId;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use crate::task::calls::CallId;
 use crate::transactions::Coordinator;
 use std::rc::Rc;
 
 /// Each request runs in a task of its own, because the coordinator may hold it.
 pub(super) fn serve<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     coordinator: &Rc<Coordinator<I>>,
     from: ShardId,
     call: CallId<Box<CoordinatorAnswer>>,
     request: CoordinatorRequest,
 ) {
-    let (peers, coordinator) = (shard.peers.clone(), coordinator.clone());
-    shard.io.spawn(async move {
+    let (peers, coordinator) = (services.peers.clone(), coordinator.clone());
+    services.io.spawn(async move {
         let answer = coordinator.handle(request).await;
         peers.reply(from, call, Box::new(answer));
     });

@@ -57,7 +57,7 @@ pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {
         let rolls = indexes.trim(|| shard.open_partitions(), index_bytes_max);
         shard.metrics.families.resources.early_rolls.inc_by(rolls);
         shard.frame_memory.release_unused();
-        shard.replica_frame_memory.release_unused();
+        shard.replication.frame_memory.release_unused();
         connections.end_hoarder(&shard.io);
         if let Some(idle_ms_max) = shard.settings.connections_idle_ms_max() {
             connections.end_idle(&shard.io, idle_ms_max);
@@ -110,7 +110,7 @@ async fn keep_files<I: Io>(shard: Rc<Shard<I>>) {
         let began = shard.io.now();
         next = began.after_ms(TICK_MS);
         tick += 1;
-        let (mut due, mut busy) = (Vec::new(), shard.retention_due.take());
+        let (mut due, mut busy) = (Vec::new(), shard.tiering.retention_due.take());
         let visit = |_, partition: Rc<Partition<I>>| {
             let fills_segments = partition.log().fills_segments();
             if fills_segments {

@@ -32,7 +32,7 @@ impl<I: Io> FinalLogs<I> {
 
     /// Call it once the logs are closed. If a report is lost, the controllers compare logs instead.
     pub(crate) async fn report(mut self, shard: &Shard<I>) {
-        let Some(epoch) = shard.health.registration.get() else {
+        let Some(epoch) = shard.metadata.registration.get() else {
             return;
         };
         self.0

@@ -13,10 +13,7 @@ use crate::shard::held::Held;
 use crate::shard::{Shard, log_starts, watermarks};
 use crate::task::select;
 use control_api::calls::{DescribeReplicaHealth, ReportReplicas};
-use control_api::ids::{BrokerEpoch, LeaderEpoch, RegisteredBroker, TopicId};
-use control_api::image::PartitionRecord;
-use control_api::level::Level;
-use control_api::partitions::in_sync_needed;
+use control_api::ids::{BrokerEpoch, LeaderEpoch, RegisteredBroker};
 use control_api::replica_health::{
     LogPosition, REPORTS_MAX, ReplicaCondition, ReplicaEvent, ReplicaReport, ReplicaReports,
 };
@@ -162,7 +159,7 @@ struct Reporter {
 impl Reporter {
     async fn review<I: Io>(&mut self, shard: &Shard<I>) {
         self.observe(shard);
-        let Some(epoch) = shard.health.registration.get() else {
+        let Some(epoch) = shard.metadata.registration.get() else {
             return;
         };
         if self.registration.replace(epoch) != Some(epoch) {

@@ -2,7 +2,6 @@
 
 use crate::partition::placement::routes::PartitionKey;
 use crate::task::log_limit::LogLimit;
-use control_api::ids::BrokerEpoch;
 use control_api::replica_health::{LogPosition, ReplicaCondition, StoredWatermark};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -10,8 +9,6 @@ use std::collections::BTreeMap;
 /// What the tasks that open logs share with the reporter.
 #[derive(Default)]
 pub(super) struct Health {
-    /// This process's registration, once the metadata shows it.
-    pub(super) registration: Cell<Option<BrokerEpoch>>,
     /// Incomplete replicas that the controllers do not know of yet, with their last high watermarks.
     pub(super) incomplete: RefCell<BTreeMap<PartitionKey, LogPosition>>,
     /// The conditions that the controllers have, other than the default. `None` while the outcome

@@ -1,7 +1,7 @@
 //! What a broker's own tasks ask of partition leaders, on any shard or broker: appends with `acks=all`, and high watermarks.
 
 use super::Shard;
-use super::broker_calls::{self, CallError};
+use super::broker_calls::CallError;
 use super::question::Question;
 use crate::connection::frame_memory::SharedRecords;
 use crate::io::{Buffer, Io, Slice};

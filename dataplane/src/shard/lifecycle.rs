@@ -89,7 +89,7 @@ fn begin_opening<I: Io>(
     shard.openings.begin(wanted_at, key);
     // The first metadata is what the previous process stored. Without one, it comes from a controller, which may be behind.
     let is_first =
-        shard.reached[shard.id.0].load(Ordering::Acquire) == 0 && shard.stored_index() > 0;
+        shard.reached[shard.id.0].load(Ordering::Acquire) == 0 && shard.metadata.stored_index() > 0;
     // A crash can also come before a directory is made. A sole replica would then record an unclean election for nothing.
     let image = shard.image();
     let topic = image.topics.get(&key.topic);

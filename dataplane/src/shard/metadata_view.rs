@@ -2,7 +2,9 @@
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use control_api::ids::BrokerEpoch;
 use control_api::image::MetadataImage;
 
 use crate::io::{Instant, Io};
@@ -14,17 +16,21 @@ pub(crate) struct MetadataView<I: Io> {
     pub(super) image: RefCell<Arc<MetadataImage>>,
     pub(super) registered: Cell<bool>,
     pub(super) complete: Cell<bool>,
+    pub(super) registration: Cell<Option<BrokerEpoch>>,
+    stored_index: Arc<AtomicU64>,
     /// Notified when the metadata changes, and when a partition opens or closes.
     pub(crate) changed: Event,
 }
 
 impl<I: Io> MetadataView<I> {
-    pub(super) fn new(io: I) -> Self {
+    pub(super) fn new(io: I, stored_index: Arc<AtomicU64>) -> Self {
         MetadataView {
             io,
             image: RefCell::default(),
             registered: Cell::new(false),
             complete: Cell::new(false),
+            registration: Cell::new(None),
+            stored_index,
             changed: Event::default(),
         }
     }
@@ -48,6 +54,16 @@ impl<I: Io> MetadataView<I> {
     #[inline]
     pub(crate) fn is_complete(&self) -> bool {
         self.complete.get()
+    }
+
+    /// The epoch of this process's registration with the controllers, if it has one.
+    pub(crate) fn registration(&self) -> Option<BrokerEpoch> {
+        self.registration.get()
+    }
+
+    /// The index of the metadata that is on the broker's disk.
+    pub(crate) fn stored_index(&self) -> u64 {
+        self.stored_index.load(Ordering::Acquire)
     }
 
     /// Waits until the image fulfils `condition`. Returns false if it did not within `wait_ms_max`.

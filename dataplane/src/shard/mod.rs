@@ -37,6 +37,7 @@ pub(crate) mod services;
 pub(crate) mod slots;
 pub(crate) mod standing;
 pub mod strays;
+pub(crate) mod task_state;
 pub(crate) mod transaction_router;
 pub mod unflushed;
 pub(crate) mod watermarks;
@@ -55,9 +56,10 @@ use self::placement::Placement;
 use self::ready::Readiness;
 use self::report::Openings;
 use self::services::Services;
+use self::task_state::{ReplicationState, TieringContext};
 use self::transaction_router::TransactionRouter;
 use crate::connection::frame_memory::FrameMemory;
-use crate::io::{Instant, Io};
+use crate::io::Io;
 use crate::limits::Budgets;
 use crate::log::LogShared;
 use crate::log::remote::tier::{RemoteTier, StoreAccess};
@@ -75,15 +77,15 @@ use crate::security::Security;
 use crate::settings::ShardSettings;
 use crate::task::event::Event;
 use crate::task::pace::Pace;
-use control_api::ids::{BrokerEpoch, BrokerId, TopicId};
-use control_api::image::MetadataImage;
+use control_api::ids::{BrokerId, TopicId};
 use control_api::secured::SecretSource;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 use std::path::PathBuf;
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 /// A periodic task misses the CPU's cache several times for each partition.
 const STEPS_PER_VISIT: usize = 4;
@@ -121,39 +123,21 @@ pub struct ShardParts<I: Io> {
 
 pub struct Shard<I: Io> {
     pub id: ShardId,
-    pub broker: BrokerId,
     pub data: PathBuf,
-    pub io: I,
-    pub metrics: Rc<ShardMetrics>,
     pub budgets: Budgets,
-    pub settings: ShardSettings,
     pub frame_memory: Rc<FrameMemory>,
-    /// Replication has budgets of its own, because clients may hold theirs while they wait for replication.
-    pub replica_frame_memory: Rc<FrameMemory>,
     pub log_shared: Rc<LogShared>,
     pub partitions: Rc<Partitions<I>>,
     foreign_appends: Rc<ForeignAppends<I>>,
     pub(crate) services: Rc<Services<I>>,
-    pub(crate) peers: Rc<Peers<I>>,
-    pub(crate) transaction_router: Rc<TransactionRouter<I>>,
     pub(crate) placement: Placement,
     load_history: RefCell<LoadHistory>,
     /// Deleted topics of which this shard still holds partitions.
     deleted_topics: RefCell<BTreeSet<TopicId>>,
-    pub(crate) metadata: Rc<MetadataView<I>>,
-    /// Whether consumers may read from followers, and are sent to those in their rack (`replica.selector.class`).
-    pub(crate) selects_replicas: Cell<bool>,
-    pub(crate) started_at: Instant,
     /// Rises only when a route, an ACL or the state of a replica here changes. Most metadata changes leave it alone.
     routing_generation: Cell<u64>,
     /// The log of one of them may have failed.
     pub(crate) hindered: Rc<Event>,
-    /// Partitions with followers that this shard has begun to lead, or whose replicas have changed since somebody looked.
-    pub(crate) newly_led: RefCell<Vec<(PartitionKey, Rc<Partition<I>>)>>,
-    /// Brokers that have left this shard a partition while they run, since the last ISR review.
-    pub(crate) resigned_leaders: RefCell<Vec<BrokerId>>,
-    pub(crate) secret: SecretSource,
-    pub security: Arc<Security>,
     /// In an order, so that what goes through all of them does so in the same one in every run.
     held: RefCell<BTreeMap<PartitionKey, Held<I>>>,
     pub(crate) worklists: Rc<Worklists>,
@@ -164,13 +148,19 @@ pub struct Shard<I: Io> {
     watermarks: Watermarks,
     opening_turns: OpeningTurns,
     is_over_capacity: Cell<bool>,
-    pub(crate) stopping: Cell<bool>,
     reached: Arc<[AtomicU64]>,
-    stored_index: Arc<AtomicU64>,
-    /// Tiered partitions whose local retention should not wait for its turn, because more was uploaded.
-    pub(crate) retention_due: RefCell<Vec<Weak<Partition<I>>>>,
-    pub(crate) backup: BackupPort,
+    pub replication: ReplicationState<I>,
+    pub(crate) tiering: Rc<TieringContext<I>>,
     pub(crate) rewinds: rewinds::Rewinds,
+}
+
+impl<I: Io> Deref for Shard<I> {
+    type Target = Services<I>;
+
+    #[inline]
+    fn deref(&self) -> &Services<I> {
+        &self.services
+    }
 }
 
 impl<I: Io> Shard<I> {
@@ -195,7 +185,7 @@ impl<I: Io> Shard<I> {
         let partitions = Rc::new(partitions);
         let logs_at_start = (parts.budgets.logs_opened_at_start()).min(parts.io.files_max());
         let frame_memory = Rc::new(FrameMemory::within(parts.budgets));
-        let metadata = Rc::new(MetadataView::new(parts.io.clone()));
+        let metadata = Rc::new(MetadataView::new(parts.io.clone(), parts.stored_index));
         let peers = Peers::new(parts.io.clone(), parts.id, parts.peers, parts.control);
         let transaction_router = Rc::new(TransactionRouter {
             shard: parts.id,
@@ -206,7 +196,6 @@ impl<I: Io> Shard<I> {
             peers: peers.clone(),
             broker_calls: BrokerCalls::new(parts.metrics.replicas.call_failures.clone()),
         });
-        let metrics = Rc::new(ShardMetrics::new(parts.metrics));
         let services = Rc::new(Services {
             owner_reports: Default::default(),
             broker: parts.broker,
@@ -214,7 +203,7 @@ impl<I: Io> Shard<I> {
             io: parts.io.clone(),
             metadata: metadata.clone(),
             peers: peers.clone(),
-            transaction_router: transaction_router.clone(),
+            transaction_router,
             readiness: Readiness {
                 id: parts.id,
                 io: parts.io.clone(),
@@ -224,37 +213,40 @@ impl<I: Io> Shard<I> {
                 reached: parts.reached.clone(),
                 opening: parts.opening.clone(),
             },
-            security: parts.security.clone(),
-            metrics: metrics.clone(),
+            security: parts.security,
+            secret: parts.secret,
+            metrics: Rc::new(ShardMetrics::new(parts.metrics)),
+            settings: parts.settings,
+            started_at: parts.io.now(),
+            stopping: Cell::new(false),
         });
         Rc::new(Shard {
-            services,
-            metadata,
-            peers,
-            transaction_router,
             id: parts.id,
-            broker: parts.broker,
             data: parts.data,
             budgets: parts.budgets,
-            settings: parts.settings,
-            metrics,
-            replica_frame_memory: Rc::new(frame_memory.for_replication()),
+            replication: ReplicationState {
+                frame_memory: Rc::new(frame_memory.for_replication()),
+                selects_replicas: Cell::new(false),
+                newly_led: RefCell::default(),
+                resigned_leaders: RefCell::default(),
+            },
+            tiering: Rc::new(TieringContext {
+                services: services.clone(),
+                partitions: partitions.clone(),
+                backup: BackupPort::default(),
+                retention_due: RefCell::default(),
+            }),
+            services,
             frame_memory,
             log_shared: parts.log_shared,
             foreign_appends: ForeignAppends::new(partitions.clone()),
-            new_epochs: NewEpochs::new(parts.io.clone(), partitions.uncommitted_deletions.clone()),
+            new_epochs: NewEpochs::new(parts.io, partitions.uncommitted_deletions.clone()),
             partitions,
             placement: parts.placement,
             load_history: RefCell::default(),
             deleted_topics: RefCell::default(),
-            selects_replicas: Cell::new(false),
-            started_at: parts.io.now(),
             routing_generation: Cell::new(0),
             hindered: Rc::default(),
-            newly_led: RefCell::default(),
-            resigned_leaders: RefCell::default(),
-            secret: parts.secret,
-            security: parts.security,
             held: RefCell::default(),
             worklists: Rc::default(),
             opening: parts.opening,
@@ -263,13 +255,8 @@ impl<I: Io> Shard<I> {
             watermarks: Watermarks::default(),
             opening_turns: OpeningTurns::new(logs_at_start),
             is_over_capacity: Cell::new(false),
-            stopping: Cell::new(false),
             reached: parts.reached,
-            stored_index: parts.stored_index,
-            retention_due: RefCell::default(),
-            backup: BackupPort::default(),
             rewinds: rewinds::Rewinds::default(),
-            io: parts.io,
         })
     }
 
@@ -295,28 +282,9 @@ impl<I: Io> Shard<I> {
         self.routing_generation.set(self.routing_generation() + 1);
     }
 
-    /// The epoch of this process's registration with the controllers, if it has one.
-    pub(crate) fn registration(&self) -> Option<BrokerEpoch> {
-        self.health.registration.get()
-    }
-
     /// The partitions that this shard has, open or not.
     pub(crate) fn held_keys(&self) -> Vec<PartitionKey> {
         self.held.borrow().keys().copied().collect()
-    }
-
-    pub(crate) fn stored_index(&self) -> u64 {
-        self.stored_index.load(Ordering::Acquire)
-    }
-
-    pub fn image(&self) -> Arc<MetadataImage> {
-        self.metadata.image()
-    }
-
-    /// Unlike [`Shard::image`], it does not write to the reference count that all shards share.
-    #[inline]
-    pub fn with_image<R>(&self, look: impl FnOnce(&MetadataImage) -> R) -> R {
-        self.metadata.with_image(look)
     }
 
     /// Fetches that wait for what comes next in partitions of this shard, each as often as it names one.

@@ -8,7 +8,6 @@ use super::move_state::MoveState;
 use crate::partition::placement::routes::{PartitionKey, ShardId, shard_of};
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::TopicRecord;
-use control_api::level::Level;
 use foldhash::HashMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;

@@ -32,7 +32,7 @@ pub fn take<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
     {
         shard.note_routing_change();
     }
-    if shard.health.registration.replace(metadata.registration) != metadata.registration {
+    if shard.metadata.registration.replace(metadata.registration) != metadata.registration {
         // Reports may have been waiting for it.
         shard.hindered.notify();
     }
@@ -75,7 +75,10 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, same_level: bool) {
         shard.metadata.registered.replace(metadata.registered) == metadata.registered && same_level;
     let configs = configs_of_broker(image, shard.broker);
     let selector = broker_value(&configs, "replica.selector.class");
-    shard.selects_replicas.set(selector == RACK_AWARE_SELECTOR);
+    shard
+        .replication
+        .selects_replicas
+        .set(selector == RACK_AWARE_SELECTOR);
     let linger_ms = broker_value(&configs, REPLICA_LINGER_MS).parse();
     shard
         .partitions

@@ -1,9 +1,11 @@
-//! The context of the request handlers that read and write no log.
+//! The part of a shard that gives no access to its logs. Handlers and tasks that need no more take
+//! only this.
 
-use crate::io::Io;
+use crate::io::{Instant, Io};
 use crate::metrics::ShardMetrics;
 use crate::partition::admission::lease::Lease;
 use crate::security::Security;
+use crate::settings::ShardSettings;
 use crate::shard::metadata_view::MetadataView;
 use crate::shard::owner_reports::OwnerReports;
 use crate::shard::peers::Peers;
@@ -11,31 +13,38 @@ use crate::shard::ready::Readiness;
 use crate::shard::transaction_router::TransactionRouter;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
+use control_api::secured::SecretSource;
+use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
 /// The metadata, and the ways to call coordinators and controllers.
-pub(crate) struct Services<I: Io> {
-    pub(crate) broker: BrokerId,
-    pub(crate) io: I,
+pub struct Services<I: Io> {
+    pub broker: BrokerId,
+    pub io: I,
     pub(crate) metadata: Rc<MetadataView<I>>,
     pub(crate) lease: Lease,
     pub(crate) peers: Rc<Peers<I>>,
     pub(crate) transaction_router: Rc<TransactionRouter<I>>,
     pub(super) owner_reports: Rc<OwnerReports>,
     pub(crate) readiness: Readiness<I>,
-    pub(crate) security: Arc<Security>,
-    pub(crate) metrics: Rc<ShardMetrics>,
+    pub security: Arc<Security>,
+    /// Authenticates replication streams.
+    pub(crate) secret: SecretSource,
+    pub metrics: Rc<ShardMetrics>,
+    pub settings: ShardSettings,
+    pub(crate) started_at: Instant,
+    pub(crate) stopping: Cell<bool>,
 }
 
 impl<I: Io> Services<I> {
-    pub(crate) fn image(&self) -> Arc<MetadataImage> {
+    pub fn image(&self) -> Arc<MetadataImage> {
         self.metadata.image()
     }
 
     /// Unlike [`Self::image`], it does not write to the reference count that all shards share.
     #[inline]
-    pub(crate) fn with_image<R>(&self, read: impl FnOnce(&MetadataImage) -> R) -> R {
+    pub fn with_image<R>(&self, read: impl FnOnce(&MetadataImage) -> R) -> R {
         self.metadata.with_image(read)
     }
 }

@@ -5,7 +5,7 @@ use crate::log::remote::format::Directory;
 use crate::partition::placement::routes::{PartitionKey, PartitionSlot, Place};
 use crate::partition::{Followers, Partition};
 use crate::shard::held::Held;
-use crate::shard::{Shard, health, new_epochs, rewinds};
+use crate::shard::{Shard, new_epochs, rewinds};
 use config_tables::topic_config::TopicConfig;
 use control_api::ids::{RegisteredBroker, TopicId};
 use control_api::image::PartitionRecord;
@@ -51,10 +51,11 @@ pub(super) fn slot<I: Io>(
         (Some(Held::Open(partition)), true) if shard.metadata.is_registered() => {
             let id = shard.broker;
             let process =
-                (shard.health.registration.get()).map(|epoch| RegisteredBroker { id, epoch });
+                (shard.metadata.registration.get()).map(|epoch| RegisteredBroker { id, epoch });
             // The leader's epoch must begin after the restored records.
             let must_load = |image: &_| {
                 shard
+                    .tiering
                     .backup
                     .loads
                     .must_wait(image, key, record.leader_epoch)
@@ -149,7 +150,11 @@ fn lead<I: Io>(
         let adding = state.map(|it| it.adding.clone()).unwrap_or_default();
         (partition.adding_replicas()).set_adding_replicas(epoch, adding);
     }
-    shard.newly_led.borrow_mut().push((key, partition.clone()));
+    shard
+        .replication
+        .newly_led
+        .borrow_mut()
+        .push((key, partition.clone()));
 }
 
 pub(super) fn resign<I: Io>(partition: &Partition<I>, record: &PartitionRecord) {

@@ -78,7 +78,7 @@ pub(super) fn count_changes<I: Io>(shard: &Shard<I>, before: &TopicRecord, now: 
         families.in_sync_expands.inc_by(gained.into());
         for (id, cause) in &removed {
             if before.leader == Some(**id) && *cause == IsrRemoval::Unhealthy {
-                shard.resigned_leaders.borrow_mut().push(**id);
+                shard.replication.resigned_leaders.borrow_mut().push(**id);
             }
             families.health.count_removal(*cause);
         }

@@ -20,7 +20,6 @@ use crate::task::lasting::Started;
 use crate::task::select;
 use control_api::ids::BrokerId;
 use control_api::image::coordinator_shard;
-use control_api::level::Level;
 use control_api::transactions::calls::{AdmitRequest, Admitted, MarkerSafety, WriteMarkersRequest};
 use control_api::transactions::{Marker, PartitionId, Producer};
 use std::collections::BTreeMap;

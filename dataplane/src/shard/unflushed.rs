@@ -43,7 +43,7 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
     let mut markers = Markers {
         shard: &shard,
         directory: shard.data.join(DIRECTORY),
-        epoch: shard.health.registration.get().unwrap_or_default(),
+        epoch: shard.metadata.registration.get().unwrap_or_default(),
         has_directory: false,
         topics: BTreeMap::new(),
         warnings: LogLimit::default(),

@@ -9,14 +9,14 @@ use super::ownership::{Ownership, StoreState};
 use crate::io::Io;
 use crate::io::objects::StoreError;
 use crate::log::remote::snapshot::{claims_directory, parse_sequence, snapshots_directory};
-use crate::shard::Shard;
+use crate::shard::task_state::TieringContext;
 
 /// A restore can fall back to an earlier snapshot for as long as its objects stay, within these bounds.
 const SNAPSHOTS_KEPT_MIN: u64 = 3;
 const SNAPSHOTS_KEPT_MAX: u64 = 60;
 
 pub(super) struct Cleanup<I: Io> {
-    shard: Rc<Shard<I>>,
+    context: Rc<TieringContext<I>>,
     ownership: Rc<Ownership<I>>,
     is_running: Cell<bool>,
 }
@@ -30,9 +30,9 @@ pub(super) struct Kept {
 }
 
 impl<I: Io> Cleanup<I> {
-    pub(super) fn new(shard: Rc<Shard<I>>, ownership: Rc<Ownership<I>>) -> Rc<Self> {
+    pub(super) fn new(context: Rc<TieringContext<I>>, ownership: Rc<Ownership<I>>) -> Rc<Self> {
         Rc::new(Cleanup {
-            shard,
+            context,
             ownership,
             is_running: Cell::new(false),
         })
@@ -44,7 +44,7 @@ impl<I: Io> Cleanup<I> {
             return;
         }
         let cleanup = self.clone();
-        self.shard.io.spawn(async move {
+        self.context.io.spawn(async move {
             // The store logs and counts a failure, and the next cleanup deletes the rest.
             let _ = cleanup.run(kept, interval_ms).await;
             cleanup.is_running.set(false);
@@ -56,18 +56,18 @@ impl<I: Io> Cleanup<I> {
             StoreState::Owned(newest) if newest.claim.sequence >= kept.newest => {}
             _ => bail!("this broker's metadata is behind"),
         }
-        let count = self.shard.settings.tiered_delete_delay / interval_ms.max(1);
+        let count = self.context.settings.tiered_delete_delay / interval_ms.max(1);
         let count = count.clamp(SNAPSHOTS_KEPT_MIN, SNAPSHOTS_KEPT_MAX);
         self.keep_only(kept, count).await?;
         // A restore finds the cluster by this object.
-        let cluster = self.shard.with_image(|image| image.cluster_id.clone());
+        let cluster = self.context.with_image(|image| image.cluster_id.clone());
         Ok(self.ownership.ensure_owner(&cluster).await?)
     }
 
     /// Keeps the newest `count` claims and snapshots, and those of the cut.
     pub(super) async fn keep_only(&self, kept: Kept, count: u64) -> Result<(), StoreError> {
-        let store = &self.shard.partitions.remote.store;
-        let cluster = self.shard.with_image(|image| image.cluster_id.clone());
+        let store = &self.context.partitions.remote.store;
+        let cluster = self.context.with_image(|image| image.cluster_id.clone());
         let first = (kept.newest + 1).saturating_sub(count);
         for directory in [claims_directory(&cluster), snapshots_directory(&cluster)] {
             let mut names = store.list(directory.clone()).await?;

@@ -7,7 +7,7 @@ use control_api::failures::FailureKind;
 
 use crate::io::Io;
 use crate::io::objects::StoreError;
-use crate::shard::Shard;
+use crate::shard::task_state::TieringContext;
 
 const REPORT_MS: u64 = 30_000;
 /// A store that has failed the test is tested again after this many reports.
@@ -16,10 +16,10 @@ const TEXT: &str = "ignores conditional writes (If-None-Match), so a copy of thi
                     delete its objects";
 
 /// Ends once the store has passed the test. Call it only for a store that this cluster owns.
-pub(super) async fn watch<I: Io>(shard: Rc<Shard<I>>) {
-    let pause = || shard.io.sleep_until(shard.io.now().after_ms(REPORT_MS));
-    while !shard.stopping.get() {
-        match overwrites(&shard).await {
+pub(super) async fn watch<I: Io>(context: Rc<TieringContext<I>>) {
+    let pause = || context.io.sleep_until(context.io.now().after_ms(REPORT_MS));
+    while !context.stopping.get() {
+        match overwrites(&context).await {
             Ok(false) => return,
             Ok(true) => tracing::warn!("the object store {TEXT}"),
             // The store has logged and counted it.
@@ -30,22 +30,22 @@ pub(super) async fn watch<I: Io>(shard: Rc<Shard<I>>) {
         }
         for _ in 0..REPORTS_PER_TEST {
             let report = ReportFailure {
-                broker: shard.broker,
+                broker: context.broker,
                 kind: FailureKind::UnreliableStore,
                 text: format!("it {TEXT}"),
             };
             // If the report is lost, the next one is shown.
-            let _ = shard.peers.call_controller(report).await;
+            let _ = context.peers.call_controller(report).await;
             pause().await;
         }
     }
 }
 
 /// The object stays, because a refused write could otherwise arrive late and create it again.
-async fn overwrites<I: Io>(shard: &Shard<I>) -> Result<bool, StoreError> {
-    let store = &shard.partitions.remote.store;
-    let name = shard.with_image(|image| format!("{}/claims/test", image.cluster_id));
-    let second = shard.io.random_u64().to_le_bytes().to_vec();
+async fn overwrites<I: Io>(context: &TieringContext<I>) -> Result<bool, StoreError> {
+    let store = &context.partitions.remote.store;
+    let name = context.with_image(|image| format!("{}/claims/test", image.cluster_id));
+    let second = context.io.random_u64().to_le_bytes().to_vec();
     store.create(name.clone(), b"first".to_vec()).await?;
     // Only a read shows that the first write took effect.
     if store

@@ -13,7 +13,7 @@ use control_api::tiering::StoreClaim;
 
 use super::ownership::{Ownership, StoreState};
 use crate::io::{Instant, Io};
-use crate::shard::Shard;
+use crate::shard::task_state::TieringContext;
 
 const REVIEW_MS: u64 = 1_000;
 /// So many are deleted after one check of the store.
@@ -22,7 +22,7 @@ const NAMES_PER_BATCH: usize = 1_000;
 const NAMES_MAX: usize = 100_000;
 
 pub(crate) struct Garbage<I: Io> {
-    shard: Rc<Shard<I>>,
+    context: Rc<TieringContext<I>>,
     ownership: Rc<Ownership<I>>,
     queue: RefCell<VecDeque<Dead>>,
     /// Whether names were dropped since [`Garbage::take_dropped`].
@@ -39,9 +39,9 @@ struct Dead {
 }
 
 impl<I: Io> Garbage<I> {
-    pub(super) fn new(shard: Rc<Shard<I>>, ownership: Rc<Ownership<I>>) -> Rc<Self> {
+    pub(super) fn new(context: Rc<TieringContext<I>>, ownership: Rc<Ownership<I>>) -> Rc<Self> {
         Rc::new(Garbage {
-            shard,
+            context,
             ownership,
             queue: RefCell::default(),
             has_dropped: Cell::new(false),
@@ -50,9 +50,9 @@ impl<I: Io> Garbage<I> {
 
     /// The shard's current metadata must show that these objects are dead.
     pub(super) fn add(&self, names: Vec<String>) {
-        let (shard, mut queue) = (&self.shard, self.queue.borrow_mut());
-        let due = (shard.io.now()).after_ms(shard.settings.tiered_delete_delay);
-        let (index, registration) = (shard.image().index, shard.registration());
+        let (context, mut queue) = (&self.context, self.queue.borrow_mut());
+        let due = (context.io.now()).after_ms(context.settings.tiered_delete_delay);
+        let (index, registration) = (context.image().index, context.metadata.registration());
         let room = NAMES_MAX.saturating_sub(queue.len());
         self.has_dropped.update(|it| it || names.len() > room);
         queue.extend(names.into_iter().take(room).map(|name| Dead {
@@ -68,14 +68,14 @@ impl<I: Io> Garbage<I> {
     }
 
     pub(super) async fn run(self: Rc<Self>) {
-        let (shard, io) = (&self.shard, &self.shard.io);
-        while !shard.stopping.get() {
+        let (context, io) = (&self.context, &self.context.io);
+        while !context.stopping.get() {
             let due = self.take_due().await;
             let is_last = due.len() < NAMES_PER_BATCH;
             let names = Vec::from_iter(due.iter().map(|it| it.name.clone()));
             // The store logs and counts a failure.
             let failed =
-                !due.is_empty() && shard.partitions.remote.store.delete(names).await.is_err();
+                !due.is_empty() && context.partitions.remote.store.delete(names).await.is_err();
             if failed {
                 // They go last, so that an object which cannot be deleted does not hold up the others.
                 self.queue.borrow_mut().extend(due);
@@ -89,8 +89,8 @@ impl<I: Io> Garbage<I> {
     /// How many objects may go in one batch, if the store has this claim.
     fn count_due(&self, claim: StoreClaim) -> usize {
         let (now, index) = (
-            self.shard.io.now(),
-            self.shard.stored_index().min(claim.index),
+            self.context.io.now(),
+            self.context.metadata.stored_index().min(claim.index),
         );
         let is_due = |it: &&Dead| it.due <= now && it.index <= index;
         let queue = self.queue.borrow();
@@ -102,8 +102,8 @@ impl<I: Io> Garbage<I> {
     }
 
     async fn take_due(&self) -> Vec<Dead> {
-        let shard = &self.shard;
-        if self.count_due(shard.with_image(|image| image.store_claims.current)) == 0 {
+        let context = &self.context;
+        if self.count_due(context.with_image(|image| image.store_claims.current)) == 0 {
             return Vec::new();
         }
         let Ok(StoreState::Owned(newest)) = self.ownership.check().await else {
@@ -112,7 +112,7 @@ impl<I: Io> Garbage<I> {
         let count = self.count_due(newest.claim);
         let mut queue = self.queue.borrow_mut();
         let mut due = Vec::from_iter(queue.drain(..count));
-        due.retain(|it| it.registration == shard.registration());
+        due.retain(|it| it.registration == context.metadata.registration());
         self.has_dropped.update(|it| it || due.len() < count);
         due
     }

@@ -23,7 +23,7 @@ use crate::log::remote::upload::{UploadError, due_end, upload};
 use crate::log::{Offset, ReadError};
 use crate::partition::Partition;
 use crate::partition::placement::routes::PartitionKey;
-use crate::shard::Shard;
+use crate::shard::task_state::TieringContext;
 
 /// A job commits after this many bytes, so that the disk is freed and other partitions get their turn.
 const UPLOAD_BYTES_MAX: u64 = 128 << 20;
@@ -67,7 +67,7 @@ pub(super) struct Uncommitted {
 }
 
 pub(super) struct Job<'a, I: Io> {
-    shard: &'a Shard<I>,
+    context: &'a TieringContext<I>,
     key: PartitionKey,
     partition: &'a Partition<I>,
     /// The controllers refuse the commit in any other.
@@ -81,19 +81,19 @@ pub(super) struct Job<'a, I: Io> {
 impl<'a, I: Io> Job<'a, I> {
     /// For a leader. `None` until the partition has a remote tier.
     pub(super) fn plan(
-        shard: &'a Shard<I>,
+        context: &'a TieringContext<I>,
         key: PartitionKey,
         partition: &'a Partition<I>,
     ) -> Option<Self> {
         let (tiering, log) = (partition.tiering(), partition.log());
         let remote = tiering.remote()?;
-        let config = &shard.partitions.topic_with_id(key.topic)?.config;
+        let config = &context.partitions.topic_with_id(key.topic)?.config;
         let end = Offset(remote.end());
         let limits = (config.retention_bytes, config.retention_ms);
-        let now_ms = shard.io.clock().earliest_ms;
+        let now_ms = context.io.clock().earliest_ms;
         let from = end.max(log.log_start());
         Some(Job {
-            shard,
+            context,
             key,
             partition,
             leader_epoch: partition.epoch(),
@@ -175,7 +175,7 @@ impl<'a, I: Io> Job<'a, I> {
         work: &mut Uncommitted,
     ) -> Result<Option<JobError>, JobError> {
         let log = self.partition.log();
-        let tier = &self.shard.partitions.remote;
+        let tier = &self.context.partitions.remote;
         let directory = self.directory.clone();
         let mut editor = ManifestEditor::open(tier, &directory, &self.remote).await?;
         editor.expire(&mut self.expiry).await?;
@@ -209,7 +209,7 @@ impl<'a, I: Io> Job<'a, I> {
         stored: &StoredManifest,
         start: Offset,
     ) -> Result<(), JobError> {
-        let shard = self.shard;
+        let context = self.context;
         let change = TierChange {
             topic: self.key.topic,
             partition: self.key.partition as u32,
@@ -217,7 +217,7 @@ impl<'a, I: Io> Job<'a, I> {
             start: start.0,
             manifest: Some((self.remote.generation, stored.summary)),
         };
-        match commit(shard, vec![change]).await.pop() {
+        match commit(context, vec![change]).await.pop() {
             Some(Ok(())) => {}
             Some(Err(ControlError::InvalidRequest(_) | ControlError::UnknownTopic)) | None => {
                 return Err(JobError::Outdated);
@@ -229,7 +229,7 @@ impl<'a, I: Io> Job<'a, I> {
             let remote = state.and_then(|it| it.remote);
             remote.is_some_and(|it| it.manifest.id == stored.summary.id)
         };
-        if !(shard
+        if !(context
             .metadata
             .wait_for_image(COMMIT_SEEN_MS_MAX, shows_commit))
         .await
@@ -242,7 +242,7 @@ impl<'a, I: Io> Job<'a, I> {
     /// Adds each object that it has stored. If it can, it ends outside all transactions, so that a
     /// restore has no half of one.
     async fn upload(&self, sequence: u64, objects: &mut Vec<Entry>) -> Result<(), JobError> {
-        let (tier, log) = (&self.shard.partitions.remote, self.partition.log());
+        let (tier, log) = (&self.context.partitions.remote, self.partition.log());
         let Range { start, mut end } = self.to_upload;
         if start >= end {
             return Ok(());
@@ -252,7 +252,7 @@ impl<'a, I: Io> Job<'a, I> {
             let offsets = (end.0 - start.0) as u128 * u128::from(UPLOAD_BYTES_MAX);
             end = Offset(start.0 + offsets.div_ceil(u128::from(bytes)) as i64);
         }
-        let source = BatchSource::new(log, is_sole_replica(self.shard, self.key));
+        let source = BatchSource::new(log, is_sole_replica(self.context, self.key));
         let mut offsets = start..end;
         while !offsets.is_empty() {
             let mut uploads = pin!(upload(tier, &source, &self.directory, sequence, offsets));
@@ -277,8 +277,8 @@ impl<'a, I: Io> Job<'a, I> {
 }
 
 /// Whether no other broker can repair the partition's log.
-pub(super) fn is_sole_replica<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool {
-    shard.with_image(|image| {
+pub(super) fn is_sole_replica<I: Io>(context: &TieringContext<I>, key: PartitionKey) -> bool {
+    context.with_image(|image| {
         let topic = image.topics.get(&key.topic);
         let record = topic.and_then(|it| it.partitions.get(key.partition as usize));
         record.is_some_and(|it| it.replicas.len() == 1)
@@ -295,20 +295,20 @@ async fn check_store<I: Io>(ownership: &Ownership<I>) -> Result<(), JobError> {
 
 /// One result for each change, or none if the broker is not registered.
 pub(super) async fn commit<I: Io>(
-    shard: &Shard<I>,
+    context: &TieringContext<I>,
     changes: Vec<TierChange>,
 ) -> Vec<Result<(), ControlError>> {
-    let Some(epoch) = shard.registration() else {
+    let Some(epoch) = context.metadata.registration() else {
         return Vec::new();
     };
-    let id = shard.broker;
+    let id = context.broker;
     let broker = RegisteredBroker { id, epoch };
-    let before = shard.image();
+    let before = context.image();
     let call = ChangeTiers {
         broker,
         changes: changes.clone(),
     };
-    let results = shard.peers.call_controller_batch(call).await;
+    let results = context.peers.call_controller_batch(call).await;
     for (change, result) in changes.iter().zip(&results) {
         if result.is_ok() {
             log_deletion(&before, change);

@@ -10,7 +10,7 @@ use crate::io::objects::Cause;
 use crate::log::Offset;
 use crate::log::producers::Producers;
 use crate::partition::Partition;
-use crate::shard::Shard;
+use crate::shard::task_state::TieringContext;
 
 /// Producer state that is missing or corrupt so many times in a row is given up, so that the partition can be served.
 const FAILED_LOADS_MAX: u32 = 10;
@@ -18,7 +18,7 @@ const FAILED_LOADS_MAX: u32 = 10;
 /// Aligns the log of an elected replica, gets back lost producer state, and deletes a leader's records below the log start. Followers
 /// delete what their leader does.
 pub(super) async fn update<I: Io>(
-    shard: &Shard<I>,
+    context: &TieringContext<I>,
     ownership: &Ownership<I>,
     partition: &Partition<I>,
     failed_loads: &Cell<u32>,
@@ -43,7 +43,7 @@ pub(super) async fn update<I: Io>(
     }
     if tiering.can_load_producers() {
         let start = log.log_start();
-        let producers = load_producers(shard, ownership, partition, failed_loads).await?;
+        let producers = load_producers(context, ownership, partition, failed_loads).await?;
         // Otherwise the state may end before the log starts.
         if log.log_start() == start {
             log.tiered_producers()
@@ -56,7 +56,7 @@ pub(super) async fn update<I: Io>(
             .delete_before(partition.earliest_offset())
             .await?;
     }
-    repair(shard, partition).await
+    repair(context, partition).await
 }
 
 /// The start of the first corrupt range that the remote tier has.
@@ -71,8 +71,11 @@ pub(super) fn repairable_offset<I: Io>(partition: &Partition<I>) -> Option<Offse
 }
 
 /// Repairs up to one block of corrupt batches with their uploaded copy.
-async fn repair<I: Io>(shard: &Shard<I>, partition: &Partition<I>) -> anyhow::Result<()> {
-    let reader = partition.tiering().reader(&shard.partitions.remote);
+async fn repair<I: Io>(
+    context: &TieringContext<I>,
+    partition: &Partition<I>,
+) -> anyhow::Result<()> {
+    let reader = partition.tiering().reader(&context.partitions.remote);
     let Some((from, reader)) = repairable_offset(partition).zip(reader) else {
         return Ok(());
     };
@@ -87,13 +90,17 @@ async fn repair<I: Io>(shard: &Shard<I>, partition: &Partition<I>) -> anyhow::Re
 }
 
 async fn load_producers<I: Io>(
-    shard: &Shard<I>,
+    context: &TieringContext<I>,
     ownership: &Ownership<I>,
     partition: &Partition<I>,
     failed_loads: &Cell<u32>,
 ) -> anyhow::Result<Producers> {
     let failures = failed_loads.take() + 1;
-    let error = match (partition.tiering().load_producers(&shard.partitions.remote)).await {
+    let error = match (partition
+        .tiering()
+        .load_producers(&context.partitions.remote))
+    .await
+    {
         Err(error) if matches!(error.cause, Cause::NotFound | Cause::Corrupt) => error,
         loaded => return Ok(loaded?),
     };

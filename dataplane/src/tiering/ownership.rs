@@ -14,7 +14,7 @@ use crate::io::objects::{Cause, StoreError};
 use crate::log::remote::snapshot::{
     OWNER, StoredClaim, claim_name, claims_directory, decode_owner, encode_owner, parse_sequence,
 };
-use crate::shard::Shard;
+use crate::shard::task_state::TieringContext;
 
 const REVIEW_MS: u64 = 1_000;
 const METADATA_WAIT_MS_MAX: u64 = 5_000;
@@ -32,30 +32,30 @@ pub(super) enum StoreState {
 }
 
 pub(super) struct Ownership<I: Io> {
-    shard: Rc<Shard<I>>,
+    context: Rc<TieringContext<I>>,
     /// The last claim that was found to be this cluster's. It saves a request.
     verified: Cell<Option<StoredClaim>>,
 }
 
 impl<I: Io> Ownership<I> {
-    pub(super) fn new(shard: Rc<Shard<I>>) -> Rc<Self> {
+    pub(super) fn new(context: Rc<TieringContext<I>>) -> Rc<Self> {
         let verified = Cell::default();
-        Rc::new(Ownership { shard, verified })
+        Rc::new(Ownership { context, verified })
     }
 
     /// It fails for the store of another cluster, and for an empty one in the place of the right one, such as an unmounted directory.
     pub(super) async fn check(&self) -> Result<StoreState, StoreError> {
         let state = self.read_state().await?;
-        self.shard.partitions.remote.store.note_success("check");
+        self.context.partitions.remote.store.note_success("check");
         Ok(state)
     }
 
     /// Runs until the shard stops. A shard may have no other request that would show a repair.
     pub(super) async fn check_after_failures(self: Rc<Self>) {
-        let io = &self.shard.io;
-        while !self.shard.stopping.get() {
+        let io = &self.context.io;
+        while !self.context.stopping.get() {
             io.sleep_until(io.now().after_ms(REVIEW_MS)).await;
-            if self.shard.partitions.remote.store.awaits_check() {
+            if self.context.partitions.remote.store.awaits_check() {
                 // The store notes the result.
                 let _ = self.check().await;
             }
@@ -64,7 +64,7 @@ impl<I: Io> Ownership<I> {
 
     /// Whether the backup may upload. Unlike tiering, it does so before the first claim.
     pub(super) async fn allows_backup(&self) -> Result<bool, StoreError> {
-        let store = &self.shard.partitions.remote.store;
+        let store = &self.context.partitions.remote.store;
         Ok(match self.check().await? {
             StoreState::Owned(_) => true,
             StoreState::Unknown => false,
@@ -78,7 +78,7 @@ impl<I: Io> Ownership<I> {
 
     /// Makes a store without the object `owner` this cluster's.
     pub(super) async fn ensure_owner(&self, cluster: &str) -> Result<(), StoreError> {
-        let store = &self.shard.partitions.remote.store;
+        let store = &self.context.partitions.remote.store;
         let owner = match store.find(OWNER.to_owned(), decode_owner).await? {
             Some(owner) => owner,
             None => {
@@ -96,8 +96,8 @@ impl<I: Io> Ownership<I> {
     }
 
     async fn read_state(&self) -> Result<StoreState, StoreError> {
-        let (shard, store) = (&self.shard, &self.shard.partitions.remote.store);
-        let (cluster, before) = shard.with_image(|it| (it.cluster_id.clone(), it.store_claims));
+        let (context, store) = (&self.context, &self.context.partitions.remote.store);
+        let (cluster, before) = context.with_image(|it| (it.cluster_id.clone(), it.store_claims));
         let names = store.list(claims_directory(&cluster)).await?;
         let Some(sequence) = names.iter().filter_map(|it| parse_sequence(it)).max() else {
             return self.check_owner(&cluster).await;
@@ -116,7 +116,7 @@ impl<I: Io> Ownership<I> {
         if !before.contain(newest.claim) && !self.await_current_metadata().await {
             return Ok(StoreState::Unknown);
         }
-        let now = shard.with_image(|it| it.store_claims);
+        let now = context.with_image(|it| it.store_claims);
         if before.contain(newest.claim) || now.contain(newest.claim) {
             self.note_verified(newest);
             return Ok(StoreState::Owned(newest));
@@ -134,8 +134,8 @@ impl<I: Io> Ownership<I> {
 
     /// Reads a claim back after its creation. Returns whether it is this one.
     pub(super) async fn confirm(&self, created: StoredClaim) -> Result<bool, StoreError> {
-        let store = &self.shard.partitions.remote.store;
-        let cluster = self.shard.with_image(|it| it.cluster_id.clone());
+        let store = &self.context.partitions.remote.store;
+        let cluster = self.context.with_image(|it| it.cluster_id.clone());
         let name = claim_name(&cluster, created.claim.sequence);
         let is_own = store.find(name, StoredClaim::decode).await? == Some(created);
         if is_own {
@@ -147,7 +147,7 @@ impl<I: Io> Ownership<I> {
     fn note_verified(&self, newest: StoredClaim) {
         self.verified.set(Some(newest));
         let shown = &self
-            .shard
+            .context
             .partitions
             .remote
             .store
@@ -158,24 +158,24 @@ impl<I: Io> Ownership<I> {
 
     /// For a store without claims of this cluster.
     async fn check_owner(&self, cluster: &str) -> Result<StoreState, StoreError> {
-        let store = &self.shard.partitions.remote.store;
+        let store = &self.context.partitions.remote.store;
         let error = match store.find(OWNER.to_owned(), decode_owner).await? {
             Some(owner) if owner != cluster => Cause::NotOwner.error(format!(
                 "the store belongs to cluster {owner}; give each cluster a prefix or directory of its own"
             )),
-            None if self.shard.with_image(has_store) => Cause::NotFound.error(NO_OWNER),
+            None if self.context.with_image(has_store) => Cause::NotFound.error(NO_OWNER),
             Some(_) | None => return Ok(StoreState::Unclaimed),
         };
         Err(store.report("check", error))
     }
 
     async fn await_current_metadata(&self) -> bool {
-        let Ok(index) = self.shard.peers.call_controller(MetadataIndex).await else {
+        let Ok(index) = self.context.peers.call_controller(MetadataIndex).await else {
             return false;
         };
         let is_current = |image: &MetadataImage| image.index >= index;
         (self
-            .shard
+            .context
             .metadata
             .wait_for_image(METADATA_WAIT_MS_MAX, is_current))
         .await

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::Result;
-use control_api::calls::{BeginExport, ExportOffsets, ReadExport};
+use control_api::calls::{BeginExport, ReadExport};
 use control_api::image::MetadataImage;
 use control_api::offsets_export::ExportPage;
 use control_api::secured::SecretSource;
@@ -12,10 +12,10 @@ use control_api::tiering::StoreClaim;
 use crate::io::Io;
 use crate::log::remote::snapshot::{BackupParts, SnapshotId, encode_first_part, encode_page};
 use crate::messages::catalog::Catalog;
-use crate::shard::Shard;
+use crate::shard::task_state::TieringContext;
 
 pub(super) struct PartWriter<'a, I: Io> {
-    shard: &'a Shard<I>,
+    context: &'a TieringContext<I>,
     claim: StoreClaim,
     image: Arc<MetadataImage>,
     snapshot: SnapshotId,
@@ -23,18 +23,18 @@ pub(super) struct PartWriter<'a, I: Io> {
 
 impl<'a, I: Io> PartWriter<'a, I> {
     pub(super) fn new(
-        shard: &'a Shard<I>,
+        context: &'a TieringContext<I>,
         claim: StoreClaim,
         image: Arc<MetadataImage>,
         taken_ms: i64,
     ) -> Self {
         let snapshot = SnapshotId {
-            id: shard.partitions.remote.new_id(claim.sequence),
+            id: context.partitions.remote.new_id(claim.sequence),
             offset_pages: 0,
             taken_ms,
         };
         PartWriter {
-            shard,
+            context,
             claim,
             image,
             snapshot,
@@ -47,9 +47,9 @@ impl<'a, I: Io> PartWriter<'a, I> {
         &mut self,
         paused: Option<Arc<Catalog>>,
     ) -> Result<SnapshotId> {
-        let shard = self.shard;
-        let token = shard.io.random_u64();
-        shard.peers.call_controller(BeginExport { token }).await?;
+        let context = self.context;
+        let token = context.io.random_u64();
+        context.peers.call_controller(BeginExport { token }).await?;
         if let Some(last) = self.store_pages_but_last(token, |_| ()).await? {
             self.store_page(last).await?;
         }
@@ -64,7 +64,7 @@ impl<'a, I: Io> PartWriter<'a, I> {
     ) -> Result<Option<ExportPage>> {
         let mut last: Option<ExportPage> = None;
         for number in 0.. {
-            let peers = &self.shard.peers;
+            let peers = &self.context.peers;
             let page = peers.call_controller(ReadExport { token, number }).await?;
             if page.is_empty() {
                 break;
@@ -81,7 +81,7 @@ impl<'a, I: Io> PartWriter<'a, I> {
         self.snapshot.offset_pages += 1;
         let level = self.image.feature_level;
         let name = self.part_name(self.snapshot.offset_pages);
-        let store = &self.shard.partitions.remote.store;
+        let store = &self.context.partitions.remote.store;
         Ok(store
             .put_encoded(name, Box::new(move || encode_page(level, page)))
             .await?)
@@ -92,7 +92,7 @@ impl<'a, I: Io> PartWriter<'a, I> {
         &self,
         backup: Option<(Arc<Catalog>, Option<ExportPage>)>,
     ) -> Result<SnapshotId> {
-        let secret = match &self.shard.secret {
+        let secret = match &self.context.secret {
             SecretSource::File(secret) => Some(secret.clone()),
             SecretSource::None | SecretSource::Tls(_) => None,
         };
@@ -106,7 +106,7 @@ impl<'a, I: Io> PartWriter<'a, I> {
             });
             encode_first_part(&image, secret.as_ref(), salt.as_bytes(), parts.as_ref())
         };
-        let store = &self.shard.partitions.remote.store;
+        let store = &self.context.partitions.remote.store;
         store.put_encoded(name, Box::new(encode)).await?;
         Ok(self.snapshot)
     }
@@ -115,7 +115,7 @@ impl<'a, I: Io> PartWriter<'a, I> {
     pub(super) async fn discard(&self) {
         let names = Vec::from_iter((1..=self.snapshot.offset_pages).map(|it| self.part_name(it)));
         if !names.is_empty() {
-            let _ = self.shard.partitions.remote.store.delete(names).await;
+            let _ = self.context.partitions.remote.store.delete(names).await;
         }
     }
 

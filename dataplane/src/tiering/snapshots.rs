@@ -27,8 +27,8 @@ use crate::io::objects::StoreError;
 use crate::log::remote::format::{Directory, Kind, Manifest};
 use crate::log::remote::snapshot::{StoredClaim, claim_name};
 use crate::messages::catalog::{Catalog, CutId};
-use crate::shard::Shard;
 use crate::shard::backup_port::backup_config;
+use crate::shard::task_state::TieringContext;
 use crate::task::backoff::Backoff;
 use crate::task::log_limit::LogLimit;
 
@@ -51,7 +51,7 @@ const CHECKS_IN_FLIGHT: usize = 16;
 const BEHIND: &str = "this broker's metadata is behind, or is not on its disk";
 
 struct Writer<I: Io> {
-    shard: Rc<Shard<I>>,
+    context: Rc<TieringContext<I>>,
     ownership: Rc<Ownership<I>>,
     cleanup: Rc<Cleanup<I>>,
     backup: Coordinator<I>,
@@ -72,66 +72,66 @@ struct Prepared {
 }
 
 /// A backup stores a snapshot with each cut.
-fn interval_ms<I: Io>(shard: &Shard<I>) -> u64 {
-    let backup_ms = shard.with_image(backup_config).interval_ms;
-    backup_ms.unwrap_or(shard.settings.tiered_snapshot_interval)
+fn interval_ms<I: Io>(context: &TieringContext<I>) -> u64 {
+    let backup_ms = context.with_image(backup_config).interval_ms;
+    backup_ms.unwrap_or(context.settings.tiered_snapshot_interval)
 }
 
 /// The time from one snapshot to the next.
-fn pause_ms<I: Io>(shard: &Shard<I>) -> u64 {
-    let has_requests = shard.with_image(|image| image.backup.has_requests());
+fn pause_ms<I: Io>(context: &TieringContext<I>) -> u64 {
+    let has_requests = context.with_image(|image| image.backup.has_requests());
     let limit_ms = if has_requests {
         REQUEST_INTERVAL_MS
     } else {
         u64::MAX
     };
-    interval_ms(shard).min(limit_ms)
+    interval_ms(context).min(limit_ms)
 }
 
 /// Whether another broker is in a round of the backup. A fenced one cannot finish it.
 /// Of two whose attempts have collided, the one with the lower id goes on.
-fn has_other_coordinator<I: Io>(shard: &Shard<I>, is_retrying: bool) -> bool {
-    let is_live = |id| shard.with_image(|image| image.live_brokers().any(|it| it.id == id));
-    shard.backup.announcement.get().is_some_and(|it| {
-        it.coordinator != shard.broker
-            && (it.coordinator < shard.broker || !is_retrying)
+fn has_other_coordinator<I: Io>(context: &TieringContext<I>, is_retrying: bool) -> bool {
+    let is_live = |id| context.with_image(|image| image.live_brokers().any(|it| it.id == id));
+    context.backup.announcement.get().is_some_and(|it| {
+        it.coordinator != context.broker
+            && (it.coordinator < context.broker || !is_retrying)
             && it.is_in_round
             && is_live(it.coordinator)
-            && shard.io.now() < it.at.after_ms(COORDINATOR_SILENCE_MS)
+            && context.io.now() < it.at.after_ms(COORDINATOR_SILENCE_MS)
     })
 }
 
 /// Runs until the shard stops.
 pub(super) async fn run<I: Io>(
-    shard: Rc<Shard<I>>,
+    context: Rc<TieringContext<I>>,
     ownership: Rc<Ownership<I>>,
     garbage: Rc<Garbage<I>>,
 ) {
-    let io = &shard.io;
+    let io = &context.io;
     let mut writer = Writer {
-        shard: shard.clone(),
-        cleanup: Cleanup::new(shard.clone(), ownership.clone()),
+        context: context.clone(),
+        cleanup: Cleanup::new(context.clone(), ownership.clone()),
         ownership,
-        backup: Coordinator::new(shard.clone(), garbage),
+        backup: Coordinator::new(context.clone(), garbage),
         prepared: None,
         last_round: None,
         has_tested_store: false,
     };
-    let current = || shard.with_image(|image| image.store_claims.current.sequence);
+    let current = || context.with_image(|image| image.store_claims.current.sequence);
     let mut seen = None;
     // The next snapshot is due so many intervals after this time.
     let mut since = io.now();
     let mut intervals = 0;
     let mut backoff_ms = 0;
     let failure_lines = LogLimit::default();
-    while !shard.stopping.get() {
+    while !context.stopping.get() {
         io.sleep_until(io.now().after_ms(REVIEW_MS)).await;
-        if !shard.metadata.is_registered() {
+        if !context.metadata.is_registered() {
             continue;
         }
         let wait = match seen.replace(current()) {
             // If this is a copy of a running cluster, the original makes the next claim meanwhile. A new or restored one has no original.
-            None if shard.with_image(|it| it.store_claims.previous.sequence) > 0 => Some(2),
+            None if context.with_image(|it| it.store_claims.previous.sequence) > 0 => Some(2),
             None => Some(0),
             Some(before) => (before != current()).then_some(1),
         };
@@ -140,22 +140,22 @@ pub(super) async fn run<I: Io>(
             intervals = wait;
             backoff_ms = 0;
         }
-        let interval_ms = interval_ms(&shard);
-        let is_earlier = |it: &&BrokerRecord| it.id < shard.broker && !it.fenced;
-        let turn = shard.with_image(|image| image.brokers.values().filter(is_earlier).count());
+        let interval_ms = interval_ms(&context);
+        let is_earlier = |it: &&BrokerRecord| it.id < context.broker && !it.fenced;
+        let turn = context.with_image(|image| image.brokers.values().filter(is_earlier).count());
         // Until the next snapshot, a restore would take a paused backup for a running one.
-        let is_pause_unstored = shard.with_image(backup_config).interval_ms.is_none()
+        let is_pause_unstored = context.with_image(backup_config).interval_ms.is_none()
             && writer.backup.stored_cut() == current();
         let wait_ms = match intervals {
             1 if is_pause_unstored => REQUEST_INTERVAL_MS.min(interval_ms),
-            1 => pause_ms(&shard),
+            1 => pause_ms(&context),
             _ => intervals * interval_ms,
         };
         let due = since.after_ms(wait_ms + turn as u64 * TURN_MS);
-        if io.now() < due || has_other_coordinator(&shard, backoff_ms > 0) {
+        if io.now() < due || has_other_coordinator(&context, backoff_ms > 0) {
             continue;
         }
-        let has_backup = shard.with_image(backup_config).interval_ms.is_some();
+        let has_backup = context.with_image(backup_config).interval_ms.is_some();
         let started = io.now();
         let result = Box::pin(writer.store_next()).await;
         seen = Some(current());
@@ -163,7 +163,7 @@ pub(super) async fn run<I: Io>(
             since = if has_backup { started } else { io.now() };
             intervals = 1;
             backoff_ms = 0;
-            monitor::resolve(&shard, FailureKind::BackupFailed).await;
+            monitor::resolve(&context, FailureKind::BackupFailed).await;
             continue;
         };
         backoff_ms = match has_backup {
@@ -184,7 +184,7 @@ pub(super) async fn run<I: Io>(
                 "cannot store a metadata snapshot in the object store; retrying"
             );
             if has_backup && backoff_ms == BACKUP_BACKOFF.ms_max {
-                monitor::report(&shard, FailureKind::BackupFailed, &error).await;
+                monitor::report(&context, FailureKind::BackupFailed, &error).await;
             }
         }
     }
@@ -192,7 +192,7 @@ pub(super) async fn run<I: Io>(
 
 impl<I: Io> Writer<I> {
     async fn store_next(&mut self) -> Result<()> {
-        let cluster = self.shard.with_image(|image| image.cluster_id.clone());
+        let cluster = self.context.with_image(|image| image.cluster_id.clone());
         let newest = match self.store_state().await? {
             StoreState::Owned(newest) => Some(newest),
             StoreState::Unclaimed => {
@@ -225,21 +225,21 @@ impl<I: Io> Writer<I> {
             cut: self.backup.stored_cut(),
         };
         if is_round && claim.sequence % SNAPSHOTS_PER_CLEANUP == 0 {
-            self.cleanup.start(kept, interval_ms(&self.shard));
+            self.cleanup.start(kept, interval_ms(&self.context));
         } else if is_own && !is_round {
-            self.cleanup.run(kept, interval_ms(&self.shard)).await?;
+            self.cleanup.run(kept, interval_ms(&self.context)).await?;
         }
         if is_own && !std::mem::replace(&mut self.has_tested_store, true) {
-            self.shard
+            self.context
                 .io
-                .spawn(conditional_writes::watch(self.shard.clone()));
+                .spawn(conditional_writes::watch(self.context.clone()));
         }
         Ok(())
     }
 
     /// A round checks the store before its claim, so consecutive rounds need no second listing.
     async fn store_state(&mut self) -> Result<StoreState, StoreError> {
-        let image = self.shard.image();
+        let image = self.context.image();
         let has_backup = backup_config(&image).interval_ms.is_some();
         match self.last_round.take() {
             Some(last) if has_backup && last.claim == image.store_claims.current => {
@@ -251,7 +251,7 @@ impl<I: Io> Writer<I> {
 
     /// A store without claims is not taken if it lacks this cluster's records. Outdated metadata would replace its snapshots.
     async fn check_manifests(&self) -> Result<(), StoreError> {
-        let (image, store) = (self.shard.image(), &self.shard.partitions.remote.store);
+        let (image, store) = (self.context.image(), &self.context.partitions.remote.store);
         let names = image
             .replica_states
             .iter()
@@ -308,7 +308,7 @@ impl<I: Io> Writer<I> {
         } else if is_round {
             ensure!(self.ownership.allows_backup().await?, BEHIND);
         }
-        let store = &self.shard.partitions.remote.store;
+        let store = &self.context.partitions.remote.store;
         store
             .create(claim_name(cluster, claim.sequence), stored.encode())
             .await?;
@@ -322,16 +322,16 @@ impl<I: Io> Writer<I> {
         claim: StoreClaim,
         parent: Option<StoredClaim>,
     ) -> Result<Prepared> {
-        let shard = &*self.shard;
+        let context = &*self.context;
         let mut round = None;
-        if let Some(interval_ms) = shard.with_image(backup_config).interval_ms {
+        if let Some(interval_ms) = context.with_image(backup_config).interval_ms {
             round = Some(self.backup.run_round(claim.sequence, interval_ms).await?);
         }
-        let image = round.as_ref().map_or_else(|| shard.image(), Round::image);
+        let image = round.as_ref().map_or_else(|| context.image(), Round::image);
         let taken_ms = round
             .as_ref()
-            .map_or(shard.io.wall_clock_ms(), Round::taken_ms);
-        let mut parts = PartWriter::new(shard, claim, image.clone(), taken_ms);
+            .map_or(context.io.wall_clock_ms(), Round::taken_ms);
+        let mut parts = PartWriter::new(context, claim, image.clone(), taken_ms);
         let storing = async {
             let Some(round) = &round else {
                 let catalog = self.backup.paused_catalog(&image, claim.sequence).await?;
@@ -355,7 +355,7 @@ impl<I: Io> Writer<I> {
         let stored = StoredClaim {
             claim,
             snapshot,
-            interval_ms: interval_ms(shard),
+            interval_ms: interval_ms(context),
             restored_ms: None,
         };
         Ok(Prepared {
@@ -368,22 +368,24 @@ impl<I: Io> Writer<I> {
 
     /// The current claim, which is renewed if the store has it. It is on this broker's disk, so restored controllers will know it.
     async fn claim_after(&self, stored_sequence: u64) -> Result<StoreClaim> {
-        let (shard, io) = (&self.shard, &self.shard.io);
-        let current = || shard.with_image(|image| image.store_claims.current);
+        let (context, io) = (&self.context, &self.context.io);
+        let current = || context.with_image(|image| image.store_claims.current);
         if current().sequence == stored_sequence {
             let renewal = ClaimRenewal {
                 after: stored_sequence,
                 token: io.random_u64(),
-                interval_ms: pause_ms(shard),
-                restore_window_ms: shard.settings.tiered_restore_window,
+                interval_ms: pause_ms(context),
+                restore_window_ms: context.settings.tiered_restore_window,
             };
-            shard
+            context
                 .peers
                 .call_controller(RenewStoreClaim(renewal))
                 .await?;
         }
         let deadline = io.now().after_ms(CLAIM_STORED_MS_MAX);
-        while current().sequence <= stored_sequence || shard.stored_index() < current().index {
+        while current().sequence <= stored_sequence
+            || context.metadata.stored_index() < current().index
+        {
             ensure!(io.now() < deadline, BEHIND);
             io.sleep_until(io.now().after_ms(REVIEW_MS / 5)).await;
         }

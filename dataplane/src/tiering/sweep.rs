@@ -149,9 +149,9 @@ impl<I: Io> Sweeper<I> {
         else {
             return Ok(None);
         };
-        let registration = shard.registration();
+        let registration = shard.metadata.registration();
         let Found { dead, later, .. } = find_dead_objects(tier, &directory, &remote).await?;
-        if registration != shard.registration() {
+        if registration != shard.metadata.registration() {
             return Ok(Some(1));
         }
         self.garbage.add(dead);
@@ -173,7 +173,7 @@ impl<I: Io> Sweeper<I> {
 
     async fn sweep_cluster(&self) -> Result<(), StoreError> {
         let (shard, store) = (&self.shard, &self.shard.partitions.remote.store);
-        let (registration, image) = (shard.registration(), shard.image());
+        let (registration, image) = (shard.metadata.registration(), shard.image());
         let (cluster, mut pace) = (&image.cluster_id, Pace::default());
         let states = image.replica_states.iter();
         let current = states.map(|((_, partition), state)| (*partition, state.remote));
@@ -199,7 +199,7 @@ impl<I: Io> Sweeper<I> {
             let names = objects
                 .iter()
                 .map(|(id, kind)| directory.object(*id, *kind));
-            if registration == shard.registration() {
+            if registration == shard.metadata.registration() {
                 self.garbage.add(names.collect());
             }
         }

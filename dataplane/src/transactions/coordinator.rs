@@ -35,7 +35,6 @@ use crate::task::select;
 use control_api::groups::CoordinatorClaim;
 use control_api::ids::BrokerId;
 use control_api::image::coordinator_shard;
-use control_api::level::Level;
 use control_api::transactions::Producer;
 use control_api::transactions::calls::{AdmitMode, AdmitRequest};
 use control_api::transactions::config::TransactionConfig;

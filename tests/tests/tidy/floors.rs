@@ -32,7 +32,7 @@ const FLOORS: [Floors; 7] = [
             "replica",
             "shard",
             "messages",
-"settings",
+            "settings",
         ],
         whole: &[],
     },

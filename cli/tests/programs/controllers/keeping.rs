@@ -1,11 +1,11 @@
 //! What a node removes and writes by itself, in this process: offsets that expire, snapshots as the log grows.
 
-use crate::controllers::support::{self, PATIENCE, eventually, offset};
+use crate::controllers::support::{self, OffsetCommit, PATIENCE, eventually, offset};
 use control_api::client::ControlClient;
-use control_api::groups::{GroupSummaries, GroupSummary};
+use control_api::groups::{GroupAction, GroupSummaries, GroupSummary};
 use control_api::handshake::{Party, Role};
 use control_api::level::{ClusterLevel, Level};
-use control_api::message::{ControlError, OffsetCommit, Request, Response};
+use control_api::message::{ControlError, Request, Response};
 use control_api::secret::Secret;
 use controlplane::config::{NodeConfig, Times};
 use controlplane::operator::init_quorum;
@@ -82,10 +82,9 @@ impl Alone {
 }
 
 fn committed_at(group: &str, timestamp_ms: i64) -> OffsetCommit {
-    OffsetCommit {
-        timestamp_ms,
-        ..offset(group, "t", 0, 5)
-    }
+    let mut commit = offset(group, "t", 0, 5);
+    commit.1.timestamp_ms = timestamp_ms;
+    commit
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -98,13 +97,10 @@ async fn the_leader_has_expired_offsets_removed_and_their_coordinator_stays_fenc
         (node.groups().await == ["new"]).then_some(())
     })
     .await;
-    let late = OffsetCommit {
-        coordinator_epoch: 0,
-        ..committed_at("old", never)
-    };
-    let request = Request::CommitOffsets {
-        commits: vec![late],
-    };
+    let (group, offset) = committed_at("old", never);
+    let mut late = support::decision(&group, GroupAction::Commit(vec![offset]));
+    late.by.epoch = 0;
+    let request = Request::ChangeGroups(vec![late]);
     let answer = node.client.call(request, PATIENCE).await.unwrap();
     let fenced = Response::Done(vec![Err(ControlError::FencedCommit)]);
     assert_eq!(answer, fenced);
@@ -117,11 +113,8 @@ async fn groups_are_deleted_and_listed_some_at_a_time() {
     let never = i64::MAX / 2;
     let commits = ["a", "b", "c"].map(|group| committed_at(group, never));
     support::commit(&node.client, commits.to_vec()).await;
-    let named = |names: &[&str]| -> Vec<(String, i32)> {
-        names.iter().map(|name| (name.to_string(), 1)).collect()
-    };
-    let groups = named(&["b", "x"]);
-    let request = Request::DeleteGroups { groups };
+    let deletions = ["b", "x"].map(|group| support::decision(group, GroupAction::Delete));
+    let request = Request::ChangeGroups(deletions.to_vec());
     let answer = node.client.call(request, PATIENCE).await.unwrap();
     let expected = vec![Ok(()), Err(ControlError::UnknownGroup)];
     assert_eq!(answer, Response::Done(expected));
@@ -153,9 +146,10 @@ async fn the_larger_the_state_the_rarer_a_snapshot() {
     })
     .await;
     let fill = async |round: i64| {
-        let commits = (0..200).map(|group| OffsetCommit {
-            metadata: "m".repeat(2_000),
-            ..committed_at(&format!("group-{group}"), i64::MAX / 2 + round)
+        let commits = (0..200).map(|group| {
+            let mut commit = committed_at(&format!("group-{group}"), i64::MAX / 2 + round);
+            commit.1.metadata = "m".repeat(2_000);
+            commit
         });
         support::commit(&node.client, commits.collect()).await;
     };

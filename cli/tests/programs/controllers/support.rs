@@ -1,10 +1,13 @@
 //! Real controller processes on loopback, in a directory of their own that goes with them.
 
+use control_api::calls::{ChangeGroups, ClaimCoordinators};
 use control_api::client::{ClientError, ControlClient};
+use control_api::groups::{Authority, CoordinatorClaim, GroupAction, GroupChange, PartitionOffset};
 use control_api::handshake::{Party, Role};
 use control_api::ids::{BrokerEpoch, BrokerId, Incarnation, TopicId};
+use control_api::image::COORDINATOR_SHARDS;
 use control_api::message::{
-    BrokerHeartbeat, BrokerRegistration, NewTopic, NodeStatus, OffsetCommit, Request, Response,
+    BrokerHeartbeat, BrokerRegistration, NewTopic, NodeStatus, Request, Response,
 };
 use control_api::secured::Credentials;
 use control_api::tls::TlsFiles;
@@ -538,31 +541,41 @@ pub(crate) async fn create(client: &ControlClient, name: &str) {
     }
 }
 
+pub(crate) type OffsetCommit = (String, PartitionOffset);
+
 pub(crate) fn offset(group: &str, topic_name: &str, partition: u32, offset: i64) -> OffsetCommit {
-    OffsetCommit {
-        group: group.into(),
+    let offset = PartitionOffset {
         topic: topic(topic_name).id,
         partition,
         offset,
         leader_epoch: -1,
         metadata: String::new(),
         timestamp_ms: 1,
-        coordinator_epoch: 1,
-        generation: -1,
         retention_ms: -1,
+    };
+    (group.to_owned(), offset)
+}
+
+/// As the coordinator of epoch 1, which later decides with a higher number.
+pub(crate) fn decision(group: &str, action: GroupAction) -> GroupChange {
+    static NUMBER: AtomicU64 = AtomicU64::new(1);
+    let number = NUMBER.fetch_add(1, Ordering::Relaxed);
+    GroupChange {
+        group: group.to_owned(),
+        by: Authority { epoch: 1, number },
+        action,
     }
 }
 
 pub(crate) async fn commit(client: &ControlClient, commits: Vec<OffsetCommit>) {
-    let count = commits.len();
-    match client
-        .call(Request::CommitOffsets { commits }, PATIENCE)
-        .await
-        .unwrap()
-    {
-        Response::Done(done) => assert_eq!(done, vec![Ok(()); count]),
-        other => panic!("{other:?}"),
-    }
+    let claims = (0..COORDINATOR_SHARDS).map(|shard| CoordinatorClaim { shard, epoch: 1 });
+    let claims = ClaimCoordinators(claims.collect());
+    client.call(claims, PATIENCE).await.unwrap();
+    let change =
+        |(group, offset): OffsetCommit| decision(&group, GroupAction::Commit(vec![offset]));
+    let changes = ChangeGroups(commits.into_iter().map(change).collect());
+    let results = client.call(changes, PATIENCE).await.unwrap();
+    assert!(results.iter().all(Result::is_ok), "{results:?}");
 }
 
 pub(crate) fn write_secret(path: &Path) {

@@ -74,6 +74,7 @@ impl<R: Reply> ReplyDecoder<R> {
 mod tests {
     use super::*;
     use crate::frame::{META_GROUP, OFFSETS_GROUP};
+    use crate::groups::CoordinatorClaim;
     use crate::ids::{BrokerId, TopicId};
     use crate::level::Level;
 
@@ -92,13 +93,14 @@ mod tests {
 
     #[test]
     fn a_response_needs_one_result_for_each_item() {
-        let find = || FindGroups {
-            groups: vec!["a".to_owned(), "b".to_owned()],
-        };
+        let claim = || ClaimCoordinators(vec![CoordinatorClaim { shard: 0, epoch: 1 }; 2]);
         let results = vec![Ok(()), Err(ControlError::UnknownGroup)];
-        assert_eq!(decode(find(), Response::Done(results.clone())), Ok(results));
+        assert_eq!(
+            decode(claim(), Response::Done(results.clone())),
+            Ok(results)
+        );
         for count in [0, 1, 3] {
-            let wrong = decode(find(), Response::Done(vec![Ok(()); count]));
+            let wrong = decode(claim(), Response::Done(vec![Ok(()); count]));
             assert_eq!(wrong, Err(ControlError::UnsupportedVersion));
         }
     }

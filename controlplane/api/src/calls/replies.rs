@@ -3,10 +3,10 @@
 use crate::balancing::BalancerStatus;
 use crate::clock::{ClockBounds, ClockStatus};
 use crate::compat;
+use crate::groups::GroupSummaries;
 use crate::groups::parts::GroupPage;
-use crate::groups::{GroupSummaries, StoredGroup};
 use crate::heartbeat::HeartbeatResponse;
-use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, TopicId};
+use crate::ids::{BrokerEpoch, PartitionEpoch, TopicId};
 use crate::image::TopicRecord;
 use crate::latency::RoundTrip;
 use crate::message::{CommittedOffset, ControlError, NodeStatus, QuorumStatus, Response};
@@ -114,14 +114,12 @@ reply! { Topics(TopicResults), len }
 reply! { PartitionsAltered(Vec<Result<PartitionEpoch, InSyncRefusal>>), len }
 reply! { LeadersElected(Vec<(TopicId, u32, Result<(), ElectionRefusal>)>), len }
 reply! { PartitionsReassigned(Vec<Result<(), ReassignmentRefusal>>), len }
-reply! { EligibleReplicas(Vec<Vec<BrokerId>>), len }
 reply! { ReplicaHealth(Vec<PartitionHealth>), len }
 reply! { EpochsBegun(Vec<EpochOutcome>), len }
 reply! { Recovery(Vec<PartitionRecovery>), len }
 reply! { AclsDeleted(Vec<Result<Vec<Acl>, ControlError>>), len }
 reply! { Offsets(Vec<CommittedOffset>), len }
 reply! { Reassignments(Vec<OngoingReassignment>), len }
-reply! { StoredGroups(Vec<StoredGroup>), len }
 reply! { SharesChanged(Vec<ShareOutcome>), len }
 reply! { Shares(Vec<ShareSummary>), len }
 reply! { Mirrors(Vec<MirrorStatus>), len }

@@ -25,7 +25,7 @@ use crate::compat::share::ShareChangesV1;
 use crate::failures::FailureKind;
 use crate::frame::{META_GROUP as META, OFFSETS_GROUP as OFFSETS};
 use crate::groups::parts::{GroupPage, PageStart};
-use crate::groups::{CoordinatorClaim, GroupChange, GroupSummaries, LogEnd, StoredGroup};
+use crate::groups::{CoordinatorClaim, GroupChange, GroupSummaries, LogEnd};
 use crate::handover::Reversal;
 use crate::heartbeat::HeartbeatWithoutClock;
 use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, Position, RegisteredBroker, TopicId};
@@ -33,7 +33,7 @@ use crate::latency::RoundTrip;
 use crate::level::Level;
 use crate::message::{
     BrokerHeartbeat, CommittedOffset, ConfigChange, ControlError, NewPartitions, NewTopic,
-    NodeStatus, OffsetCommit, OffsetSelection, QuorumChange, QuorumStatus, Response,
+    NodeStatus, OffsetSelection, QuorumChange, QuorumStatus, Response,
 };
 use crate::mirror::{ImportedOffsets, MirrorChange, MirrorReport, MirrorStatus, NewMirroredTopic};
 use crate::offsets_export::{ExportBegun, ExportPage};
@@ -124,8 +124,6 @@ calls! {
         -> Vec<Result<(), ReassignmentRefusal>> [partitions], META, Level(3);
     /// Linearizable.
     40 ListReassignments -> Vec<OngoingReassignment>, META, Level::FIRST;
-    /// Linearizable. The replicas that may lead although they are not in the ISR (KIP-966).
-    46 FindEligibleReplicas(partitions: Vec<(TopicId, u32)>) -> Vec<Vec<BrokerId>> [partitions], META, Level::FIRST;
     /// The logs of these partitions have failed in this process, which no longer serves them.
     41 PartitionsFailed { broker: RegisteredBroker, partitions: Vec<(TopicId, u32)> } -> (), META, Level::DISKS;
     /// Sent during a registration, and whenever the broker has stored a higher generation.
@@ -194,13 +192,8 @@ calls! {
     /// Any controller responds, unless `linearizable` is set.
     12 DescribeSecurity { linearizable: bool } -> SecuritySummary, META, Level::SECURITY;
 
-    // Committed offsets. From feature level 5 on, coordinators change them with `ChangeGroups`.
+    // Committed offsets. Coordinators change them with `ChangeGroups`.
 
-    24 CommitOffsets { commits: Vec<OffsetCommit> } -> Results [commits], OFFSETS, Level::FIRST;
-    /// Returns one result.
-    26 DeleteOffsets { group: String, coordinator_epoch: i32, partitions: Vec<(TopicId, u32)> } -> Results, OFFSETS, Level::FIRST;
-    /// Removes groups and their offsets. Each name comes with the epoch of its coordinator.
-    30 DeleteGroups { groups: Vec<(String, i32)> } -> Results [groups], OFFSETS, Level::FIRST;
     /// Linearizable.
     25 FetchOffsets { group: String, which: OffsetSelection } -> Vec<CommittedOffset>, OFFSETS, Level::FIRST;
     /// Linearizable. Also lists the partitions that have offsets in an open transaction.
@@ -225,13 +218,9 @@ calls! {
     132 ReportOwners(reports: Vec<Ownership>) -> Results [reports], OFFSETS, Level::OWNERS;
     /// Linearizable. One page of groups in name order. The caller continues after the last name until a page is empty.
     31 ListGroups { after: Option<String> } -> GroupSummaries, OFFSETS, Level::FIRST;
-    /// Linearizable. Whether each group exists.
-    32 FindGroups { groups: Vec<String> } -> Results [groups], OFFSETS, Level::FIRST;
     /// Linearizable. The groups that exist, in the order of the request.
     47 SummarizeGroups { groups: Vec<String> } -> GroupSummaries, OFFSETS, Level::FIRST;
-    /// Linearizable. The groups with members in these coordinator shards, paged like `ListGroups`.
-    43 LoadGroups { shards: Vec<u32>, after: Option<String> } -> Vec<StoredGroup>, OFFSETS, Level::FIRST;
-    /// Like `LoadGroups`, but a group may span pages.
+    /// Linearizable. The groups with members in these coordinator shards. A group may span pages.
     6 LoadGroupPage { shards: Vec<u32>, start: PageStart } -> GroupPage, OFFSETS, Level::SECTIONS;
 
     // Share groups.

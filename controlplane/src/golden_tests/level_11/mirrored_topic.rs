@@ -1,15 +1,12 @@
 //! The cuts and rewinds of a mirrored topic.
 
 use super::{LEVEL, assert_old_form, assert_rewritten, old_bytes};
-use crate::golden_tests::values::{self, TOPIC};
 use crate::golden_tests::files::golden;
 use crate::golden_tests::mirror;
+use crate::golden_tests::values::{self, TOPIC};
 use control_api::codec::{self, Encode};
-use control_api::handover::Rewind;
-use control_api::ids::LeaderEpoch;
 use control_api::image::{MetadataEvent, MetadataImage};
 use control_api::level::Level;
-use control_api::mirror::{LastEpoch, MirroredTopic};
 use std::collections::BTreeMap;
 
 pub(in crate::golden_tests) const IMAGE: &str = "image-MetadataImage-Handovers.3";

@@ -73,7 +73,7 @@ fn state(level: Level) -> MetaState {
     let mut state = bootstrapped(level);
     let registration = BrokerRegistration {
         levels: Levels::supported(),
-cluster_id: String::new(),
+        cluster_id: String::new(),
         ..registration()
     };
     let id = registration.id;

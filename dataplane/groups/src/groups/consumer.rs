@@ -32,7 +32,6 @@ use crate::messages::group::{Commit, Name, Sender, Ticket};
 use control_api::groups::StoredConsumers;
 use control_api::groups::parts::ConsumersUpdate;
 use control_api::image::MetadataImage;
-use control_api::level::Level;
 use std::cmp::Reverse;
 use wire::ErrorCode;
 

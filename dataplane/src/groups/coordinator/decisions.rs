@@ -7,7 +7,7 @@ use crate::groups::group::Group;
 use crate::io::Io;
 use crate::messages::group::{Change, ChangeAnswer, ChangeRefusal};
 use control_api::groups::parts::ConsumersUpdate;
-use control_api::groups::{Authority, GroupAction, GroupChange, StoredConsumers};
+use control_api::groups::{Authority, GroupAction, GroupChange};
 use control_api::message::ControlError;
 use std::rc::Rc;
 use wire::ErrorCode;

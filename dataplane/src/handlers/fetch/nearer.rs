@@ -16,7 +16,7 @@ pub(super) fn readable<I: Io>(
     context: &RequestContext<'_>,
     request: &FetchRequest<'_>,
 ) -> Readable {
-    if !shard.selects_replicas.get() || context.version() < RACK_VERSION {
+    if !shard.replication.selects_replicas.get() || context.version() < RACK_VERSION {
         return Readable::Leader;
     }
     let image = shard.image();

@@ -10,7 +10,6 @@ use crate::partition::placement::routes::{PartitionKey, Place, ShardId, TopicRou
 use crate::request::access::Access;
 use crate::shard::Shard;
 use control_api::ids::TopicId;
-use control_api::level::Level;
 use control_api::security::acl::{Operation, ResourceType};
 use control_api::transactions::calls::{AdmitMode, AdmitRequest};
 use control_api::transactions::{PartitionId, Producer};

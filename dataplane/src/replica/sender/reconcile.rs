@@ -1,6 +1,5 @@
 //! Compares a follower's log with the leader's, and either truncates the follower or hands the partition to it.
 
-
 use super::{Fed, Sender};
 use crate::io::Io;
 use crate::log::{EpochStart, Offset};

@@ -24,8 +24,8 @@ use crate::io::{Instant, Io};
 use crate::log::remote::snapshot::SnapshotId;
 use crate::messages::backup::{Copied, CopyTask, Obstacle};
 use crate::messages::catalog::{BackupNames, Catalog, CutId, Entry};
-use crate::shard::Shard;
 use crate::shard::backup_port::backup_config;
+use crate::shard::task_state::TieringContext;
 use crate::task::pace::Pace;
 use crate::tiering::garbage::Garbage;
 
@@ -38,7 +38,7 @@ const ANNOUNCE_MS: u64 = 5_000;
 
 /// Its state is lost with its broker. A successor starts from the newest snapshot.
 pub(crate) struct Coordinator<I: Io> {
-    shard: Rc<Shard<I>>,
+    context: Rc<TieringContext<I>>,
     garbage: Rc<Garbage<I>>,
     sweep: Rc<Sweep<I>>,
     /// The snapshot that `working` continues. `None` before the first claim.
@@ -91,10 +91,10 @@ impl Round {
 }
 
 impl<I: Io> Coordinator<I> {
-    pub(crate) fn new(shard: Rc<Shard<I>>, garbage: Rc<Garbage<I>>) -> Self {
+    pub(crate) fn new(context: Rc<TieringContext<I>>, garbage: Rc<Garbage<I>>) -> Self {
         Coordinator {
-            sweep: Sweep::new(shard.clone(), garbage.clone()),
-            shard,
+            sweep: Sweep::new(context.clone(), garbage.clone()),
+            context,
             garbage,
             parent: None,
             stored: None,
@@ -112,7 +112,7 @@ impl<I: Io> Coordinator<I> {
         newest: Option<SnapshotId>,
     ) -> Result<(), StoreError> {
         if self.stored.is_none() || newest != self.parent {
-            let catalog = parent::read_catalog(&self.shard, newest).await?;
+            let catalog = parent::read_catalog(&self.context, newest).await?;
             self.sweep.missing.take();
             self.adopt(newest, Arc::new(catalog));
         }
@@ -134,9 +134,9 @@ impl<I: Io> Coordinator<I> {
     }
 
     async fn take_cut(&mut self, is_in_round: bool) -> Result<Cut> {
-        let brokers = cut::announce(&self.shard, self.recovery_point_ms, is_in_round).await;
+        let brokers = cut::announce(&self.context, self.recovery_point_ms, is_in_round).await;
         let previous_ms = self.working.cut.taken_ms;
-        let taken = cut::take(&self.shard, &brokers, self.hold_ms, previous_ms).await;
+        let taken = cut::take(&self.context, &brokers, self.hold_ms, previous_ms).await;
         self.hold_ms = match taken {
             Ok(_) => (self.hold_ms - self.hold_ms / 8).max(HOLD_MS_MIN),
             Err(_) => (self.hold_ms * 2).min(HOLD_MS_MAX),
@@ -146,7 +146,7 @@ impl<I: Io> Coordinator<I> {
 
     /// Carries out the requests in the metadata, for the snapshot with this sequence number.
     async fn follow_metadata(&mut self, image: &MetadataImage, sequence: u64) -> Result<()> {
-        let new_id = || self.shard.partitions.remote.new_id(sequence);
+        let new_id = || self.context.partitions.remote.new_id(sequence);
         for key in retained::follow_metadata(&mut self.working, image, new_id) {
             log_lost_copy(image, key);
         }
@@ -155,7 +155,7 @@ impl<I: Io> Coordinator<I> {
             let partitions = &self.working.partitions;
             self.changes.retain(|key, _| partitions.contains_key(key));
         }
-        Ok(requests::store_plans(&self.shard, &self.working, sequence).await?)
+        Ok(requests::store_plans(&self.context, &self.working, sequence).await?)
     }
 
     /// For a snapshot without a cut. Its cut is the default if there is no backup.
@@ -172,8 +172,8 @@ impl<I: Io> Coordinator<I> {
 
     /// After an error, the next call keeps what was uploaded.
     pub(crate) async fn run_round(&mut self, sequence: u64, interval_ms: u64) -> Result<Round> {
-        let shard = self.shard.clone();
-        let started = shard.io.now();
+        let context = self.context.clone();
+        let started = context.io.now();
         let mut round = Round {
             cut: self.take_cut(true).await?,
             sequence,
@@ -202,18 +202,18 @@ impl<I: Io> Coordinator<I> {
                 && advanced.iter().any(|key| round.behind.contains_key(key));
             if is_catching_up && round.cut.image.feature_level >= Level::SAFE_DEFAULTS {
                 let text = format!("{} partitions are being copied", round.behind.len());
-                monitor::report(&shard, FailureKind::BackupCatchingUp, &text).await;
+                monitor::report(&context, FailureKind::BackupCatchingUp, &text).await;
             }
             // The first copy of a large cluster is stored in steps, so that a restart keeps it.
             let is_step_over =
-                self.recovery_point_ms == 0 && shard.io.now() >= started.after_ms(interval_ms);
+                self.recovery_point_ms == 0 && context.io.now() >= started.after_ms(interval_ms);
             if is_copying && is_step_over {
                 return Ok(round);
             }
             if !is_copying {
                 return self.conclude(round);
             }
-            ensure!(!shard.stopping.get(), "the broker is stopping");
+            ensure!(!context.stopping.get(), "the broker is stopping");
         }
     }
 
@@ -223,7 +223,7 @@ impl<I: Io> Coordinator<I> {
         if let Some(error) = obstacles.find(|it| matches!(it, Obstacle::Store(_))) {
             bail!("{error}");
         }
-        let now = self.shard.io.now();
+        let now = self.context.io.now();
         let mut awaited = None;
         for (key, obstacle) in &round.behind {
             let stored = self.changes.get(key).map(|it| &it.stored);
@@ -293,7 +293,7 @@ impl<I: Io> Coordinator<I> {
         is_first_pass: bool,
     ) -> BTreeMap<BrokerId, Vec<CopyTask>> {
         let cut = &round.cut;
-        let window_ms = self.shard.settings.tiered_restore_window;
+        let window_ms = self.context.settings.tiered_restore_window;
         let mut tasks = BTreeMap::<BrokerId, Vec<CopyTask>>::new();
         let mut pace = Pace::default();
         for (key, entry) in &self.working.partitions {
@@ -334,17 +334,17 @@ impl<I: Io> Coordinator<I> {
         tasks: BTreeMap<BrokerId, Vec<CopyTask>>,
         interval_ms: u64,
     ) -> Vec<PartitionId> {
-        let shard = self.shard.clone();
+        let context = self.context.clone();
         let recovery_point_ms = self.recovery_point_ms;
-        let passes = pin!(passes::run(&shard, tasks, round.sequence, interval_ms));
+        let passes = pin!(passes::run(&context, tasks, round.sequence, interval_ms));
         // Other brokers take over if they hear nothing.
         let announcing = async {
             loop {
-                shard
+                context
                     .io
-                    .sleep_until(shard.io.now().after_ms(ANNOUNCE_MS))
+                    .sleep_until(context.io.now().after_ms(ANNOUNCE_MS))
                     .await;
-                cut::announce(&shard, recovery_point_ms, true).await;
+                cut::announce(&context, recovery_point_ms, true).await;
             }
         };
         let results: Vec<Copied> = match select(passes, Box::pin(announcing)).await {
@@ -415,16 +415,16 @@ impl<I: Io> Coordinator<I> {
         self.adopt(Some(snapshot), catalog.clone());
         self.sweep
             .note_stored(catalog.clone(), snapshot.id.sequence);
-        let shard = self.shard.clone();
+        let context = self.context.clone();
         if round.is_some() {
             self.end_round().await;
         }
-        requests::report(&shard, &catalog, snapshot.id.sequence).await;
+        requests::report(&context, &catalog, snapshot.id.sequence).await;
         let Some(round) = round else {
             return self.review_paused().await;
         };
         if self.recovery_point_ms > 0 {
-            monitor::resolve(&shard, FailureKind::BackupCatchingUp).await;
+            monitor::resolve(&context, FailureKind::BackupCatchingUp).await;
         }
         if let Some((key, obstacle)) = round.behind.first_key_value() {
             let first = monitor::describe(&round.cut.image, *key, obstacle.as_ref());
@@ -434,19 +434,19 @@ impl<I: Io> Coordinator<I> {
             ))
             .await;
         } else {
-            monitor::resolve(&shard, FailureKind::BackupIncomplete).await;
+            monitor::resolve(&context, FailureKind::BackupIncomplete).await;
         }
-        requests::finish_restore(&shard, &catalog).await;
-        requests::finish_loads(&shard, &round.cut).await;
+        requests::finish_restore(&context, &catalog).await;
+        requests::finish_loads(&context, &round.cut).await;
     }
 
     /// The other brokers begin no round until they hear this.
     pub(crate) async fn end_round(&self) {
-        cut::announce(&self.shard, self.recovery_point_ms, false).await;
+        cut::announce(&self.context, self.recovery_point_ms, false).await;
     }
 
     async fn review_paused(&mut self) {
-        let image = self.shard.image();
+        let image = self.context.image();
         if let Some((key, _)) = self.sweep.missing.take().first() {
             let name = monitor::partition_name(&image, *key);
             self.report_incomplete(&format!("the store lacks an object of {name}"))
@@ -456,18 +456,18 @@ impl<I: Io> Coordinator<I> {
         if !self.working.loads.is_empty()
             && let Ok(cut) = self.take_cut(false).await
         {
-            requests::finish_loads(&self.shard, &cut).await;
+            requests::finish_loads(&self.context, &cut).await;
         }
     }
 
     async fn report_incomplete(&self, reason: &str) {
         tracing::warn!(reason, "the backup is incomplete");
-        monitor::report(&self.shard, FailureKind::BackupIncomplete, reason).await;
+        monitor::report(&self.context, FailureKind::BackupIncomplete, reason).await;
     }
 
     /// In a directory that a retained copy shares, only the sweep can tell what is dead.
     fn discard_replaced(&mut self, catalog: &Catalog) {
-        let names = (self.shard).with_image(|image| BackupNames::new(&image.cluster_id));
+        let names = (self.context).with_image(|image| BackupNames::new(&image.cluster_id));
         let retained = catalog.retained_copies();
         let shared = retained.filter_map(|(number, it)| Some(names.base(&it.base?, number).name()));
         let shared = BTreeSet::from_iter(shared);

@@ -104,7 +104,7 @@ pub(super) async fn copy<I: Io>(shard: &Shard<I>, request: &CopyRequest) -> Vec<
     };
     // At full speed the uploads would delay the producers' flushes.
     let rate = own.iter().map(pending).sum::<u64>() * 2_000 / request.interval_ms.max(1);
-    shard.backup.upload_rate.update(|it| it.max(rate));
+    shard.tiering.backup.upload_rate.update(|it| it.max(rate));
 
     let extending = stream::iter(own).map(async |(task, partition)| {
         let copied = pass.run(Step::Extend, task, &partition, task.unchanged(None));
@@ -170,7 +170,7 @@ impl<I: Io> Pass<'_, I> {
         let _pin = partition.mobility().pin();
         // A slow read could otherwise copy a value, and arrive after its tombstone has expired.
         let _hold = partition.log().cleaner().hold_tombstones();
-        let is_sole = is_sole_replica(self.shard, key_of(task.sample.partition));
+        let is_sole = is_sole_replica(&self.shard.tiering, key_of(task.sample.partition));
         let mut copier = Copier {
             pass: self,
             step,

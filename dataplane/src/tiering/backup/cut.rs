@@ -18,9 +18,9 @@ use futures::future::{join, join_all};
 use crate::io::{Instant, Io};
 use crate::messages::backup::{BackupRequest, BackupResponse, Sample};
 use crate::messages::broker::{BrokerRequest, BrokerResponse};
-use crate::shard::Shard;
 use crate::shard::broker_calls::{APPEND_BYTES_MAX, CallError, Class};
 use crate::shard::services::Services;
+use crate::shard::task_state::TieringContext;
 use crate::task::select;
 use control_api::codec;
 
@@ -38,18 +38,18 @@ pub(super) struct Cut {
 
 /// Asks all shards of one broker.
 pub(super) async fn ask<I: Io>(
-    shard: &Shard<I>,
+    context: &TieringContext<I>,
     broker: BrokerId,
     request: &BackupRequest,
     deadline: Instant,
 ) -> Result<BackupResponse> {
     let asking = async {
-        match broker == shard.broker {
-            true => Ok(shard.backup.ask_shards(request).await),
-            false => call_for_backup(&shard.services, broker, request).await,
+        match broker == context.broker {
+            true => Ok(context.backup.ask_shards(request).await),
+            false => call_for_backup(&context.services, broker, request).await,
         }
     };
-    let response = select::until(&shard.io, deadline, asking).await;
+    let response = select::until(&context.io, deadline, asking).await;
     let response = response.with_context(|| format!("broker {broker} did not respond in time"))?;
     let response = response.with_context(|| format!("cannot call broker {broker}"))?;
     match response.refusal {
@@ -60,19 +60,19 @@ pub(super) async fn ask<I: Io>(
 
 /// Returns the live brokers that respond. Only their consumers wait for a cut.
 pub(super) async fn announce<I: Io>(
-    shard: &Shard<I>,
+    context: &TieringContext<I>,
     recovery_point_ms: i64,
     is_in_round: bool,
 ) -> Vec<BrokerId> {
     let request = BackupRequest::Announce {
-        coordinator: shard.broker.0,
+        coordinator: context.broker.0,
         recovery_point_ms,
         is_in_round,
     };
-    let deadline = shard.io.now().after_ms(RESPONSE_MS_MAX);
-    let brokers = shard.with_image(|image| Vec::from_iter(image.live_brokers().map(|it| it.id)));
+    let deadline = context.io.now().after_ms(RESPONSE_MS_MAX);
+    let brokers = context.with_image(|image| Vec::from_iter(image.live_brokers().map(|it| it.id)));
     let asked = brokers.into_iter().map(async |broker| {
-        ask(shard, broker, &request, deadline)
+        ask(context, broker, &request, deadline)
             .await
             .ok()
             .map(|_| broker)
@@ -94,26 +94,28 @@ fn time_of_cut(clock: ClockReading, previous_ms: i64) -> i64 {
 
 /// Consumers on these brokers wait for at most `hold_ms`. `previous_ms` is the time of the last cut.
 pub(super) async fn take<I: Io>(
-    shard: &Shard<I>,
+    context: &TieringContext<I>,
     brokers: &[BrokerId],
     hold_ms: u64,
     previous_ms: i64,
 ) -> Result<Cut> {
-    let token = shard.io.random_u64();
+    let token = context.io.random_u64();
     // Without the controllers, no consumer should wait.
-    shard.peers.call_controller(MetadataIndex).await?;
-    let taken_ms = time_of_cut(shard.io.clock(), previous_ms);
+    context.peers.call_controller(MetadataIndex).await?;
+    let taken_ms = time_of_cut(context.io.clock(), previous_ms);
     // Each gate stays closed for longer than this, because it closes later.
-    let deadline = shard.io.now().after_ms(hold_ms);
+    let deadline = context.io.now().after_ms(hold_ms);
     let ask_all = async |request: BackupRequest, deadline| {
-        let asked = brokers.iter().map(|it| ask(shard, *it, &request, deadline));
+        let asked = brokers
+            .iter()
+            .map(|it| ask(context, *it, &request, deadline));
         let responses = join_all(asked).await.into_iter();
         responses.collect::<Result<Vec<_>>>()
     };
     let sampling = async {
         ask_all(BackupRequest::Close { token, hold_ms }, deadline).await?;
-        let pinning = shard.peers.call_controller(BeginExport { token });
-        let (pinned, index) = join(pinning, shard.peers.call_controller(MetadataIndex)).await;
+        let pinning = context.peers.call_controller(BeginExport { token });
+        let (pinned, index) = join(pinning, context.peers.call_controller(MetadataIndex)).await;
         pinned?;
         let index = index?;
         Ok((
@@ -121,21 +123,21 @@ pub(super) async fn take<I: Io>(
             ask_all(BackupRequest::Sample { token }, deadline).await?,
         ))
     };
-    let sampled = select::until(&shard.io, deadline, sampling).await;
-    let sampled = sampled.filter(|_| shard.io.now() < deadline);
+    let sampled = select::until(&context.io, deadline, sampling).await;
+    let sampled = sampled.filter(|_| context.io.now() < deadline);
     // A gate that misses this request opens by itself.
-    let open_deadline = shard.io.now().after_ms(RESPONSE_MS_MAX);
+    let open_deadline = context.io.now().after_ms(RESPONSE_MS_MAX);
     let _ = ask_all(BackupRequest::Open { token }, open_deadline).await;
     let late = || Err(anyhow!("the cut took longer than {hold_ms} ms"));
     let (index, responses) = sampled.unwrap_or_else(late)?;
 
     let is_current = |image: &MetadataImage| image.index >= index;
-    let has_image = (shard
+    let has_image = (context
         .metadata
         .wait_for_image(METADATA_WAIT_MS_MAX, is_current))
     .await;
     ensure!(has_image, "this broker's metadata is behind");
-    let image = shard.image();
+    let image = context.image();
     let samples = responses.into_iter().flat_map(|it| it.samples);
     let samples = samples.filter_map(|it| Some((it.partition, against_image(&image, it)?)));
     Ok(Cut {

@@ -78,7 +78,7 @@ pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>) {
         running: RefCell::default(),
         failure_lines: LogLimit::default(),
     });
-    let loads = &shard.backup.loads;
+    let loads = &shard.tiering.backup.loads;
     while !shard.stopping.get() {
         let seen = loads.changed.generation();
         let image = shard.image();
@@ -149,7 +149,7 @@ impl<I: Io> Loader<I> {
     }
 
     fn start_loads(self: &Rc<Self>) {
-        let loads = &self.shard.backup.loads;
+        let loads = &self.shard.tiering.backup.loads;
         let free = LOADS_MAX - self.running.borrow().len();
         let ready = |key: &PartitionKey| {
             let is_idle = !self.running.borrow().contains(key);
@@ -163,7 +163,7 @@ impl<I: Io> Loader<I> {
             self.shard.io.spawn(async move {
                 loader.load(&plans, key).await;
                 loader.running.borrow_mut().remove(&key);
-                loader.shard.backup.loads.changed.notify();
+                loader.shard.tiering.backup.loads.changed.notify();
                 // This requests a load again if it has failed.
                 if !loader.shard.stopping.get() {
                     renew_slot(&loader.shard, key);
@@ -201,7 +201,13 @@ impl<I: Io> Loader<I> {
             }
             return;
         }
-        shard.backup.loads.complete.borrow_mut().insert(key, epoch);
+        shard
+            .tiering
+            .backup
+            .loads
+            .complete
+            .borrow_mut()
+            .insert(key, epoch);
     }
 
     async fn report(&self, error: &anyhow::Error) {
@@ -214,7 +220,7 @@ impl<I: Io> Loader<I> {
             suppressed,
             "the restore from the backup waits; retrying"
         );
-        monitor::report(&self.shard, FailureKind::BackupLoadFailed, &error).await;
+        monitor::report(&self.shard.tiering, FailureKind::BackupLoadFailed, &error).await;
     }
 }
 
@@ -356,7 +362,12 @@ impl<I: Io> Load<'_, I> {
             "an object of the backup is lost; consumers skip its offsets, and open transactions are aborted"
         );
         let text = format!("{partition} has a gap at offset {from}: {error}");
-        monitor::report(self.shard, FailureKind::BackupLoadLostRecords, &text).await;
+        monitor::report(
+            &self.shard.tiering,
+            FailureKind::BackupLoadLostRecords,
+            &text,
+        )
+        .await;
         Ok(())
     }
 

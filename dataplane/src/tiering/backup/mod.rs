@@ -51,10 +51,10 @@ pub(crate) fn channels(shards: usize) -> impl Iterator<Item = Channels> {
 
 /// Starts the tasks that every shard has. The coordinator is a part of `snapshots.rs`.
 pub(crate) fn start<I: Io>(shard: &Rc<Shard<I>>, channels: Channels) {
-    shard.backup.shards.get_or_init(|| channels.shards);
+    shard.tiering.backup.shards.get_or_init(|| channels.shards);
     shard.io.spawn(worker::run(shard.clone(), channels.inbox));
     shard.io.spawn(loader::run(shard.clone()));
     if shard.id.0 == 0 {
-        shard.io.spawn(monitor::run(shard.clone()));
+        shard.io.spawn(monitor::run(shard.tiering.clone()));
     }
 }

@@ -12,8 +12,8 @@ use prometheus::{IntGauge, Registry};
 
 use crate::io::Io;
 use crate::messages::backup::Obstacle;
-use crate::shard::Shard;
 use crate::shard::backup_port::backup_config;
+use crate::shard::task_state::TieringContext;
 
 const REVIEW_MS: u64 = 1_000;
 const REPORT_MS: u64 = 20_000;
@@ -50,36 +50,36 @@ impl Gauges {
     }
 }
 
-pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>) {
-    let gauges = Gauges::register(&shard.metrics.families.registry);
+pub(super) async fn run<I: Io>(context: Rc<TieringContext<I>>) {
+    let gauges = Gauges::register(&context.metrics.families.registry);
     let gauges = gauges.expect("the metrics should be registered only once");
-    while !shard.stopping.get() {
-        let seen = shard.metadata.changed.generation();
-        if shard.with_image(backup_config).interval_ms.is_some() {
-            watch(&shard, &gauges).await;
-            shard.backup.announcement.set(None);
+    while !context.stopping.get() {
+        let seen = context.metadata.changed.generation();
+        if context.with_image(backup_config).interval_ms.is_some() {
+            watch(&context, &gauges).await;
+            context.backup.announcement.set(None);
             gauges.age.set(0);
             gauges.interval.set(0);
-            resolve(&shard, FailureKind::BackupLate).await;
+            resolve(&context, FailureKind::BackupLate).await;
         } else {
-            let point_ms = shard.with_image(stored_point_ms);
+            let point_ms = context.with_image(stored_point_ms);
             gauges.recovery_point.set(point_ms / 1_000);
-            shard.metadata.changed.changed_since(seen).await;
+            context.metadata.changed.changed_since(seen).await;
         }
     }
 }
 
 /// Returns when the backup is paused.
-async fn watch<I: Io>(shard: &Shard<I>, gauges: &Gauges) {
-    let io = &shard.io;
+async fn watch<I: Io>(context: &TieringContext<I>, gauges: &Gauges) {
+    let io = &context.io;
     let started = io.now();
     let mut next_report = started;
     // An earlier process may have reported it.
-    (shard.backup.reported.borrow_mut()).insert(FailureKind::BackupLate);
-    while let Some(interval_ms) = shard.with_image(backup_config).interval_ms
-        && !shard.stopping.get()
+    (context.backup.reported.borrow_mut()).insert(FailureKind::BackupLate);
+    while let Some(interval_ms) = context.with_image(backup_config).interval_ms
+        && !context.stopping.get()
     {
-        let point_ms = recovery_point_ms(shard);
+        let point_ms = recovery_point_ms(context);
         let watched_ms = io.now().nanos_since(started) / 1_000_000;
         let age_ms = match point_ms {
             0 => watched_ms,
@@ -99,24 +99,24 @@ async fn watch<I: Io>(shard: &Shard<I>, gauges: &Gauges) {
                     age_ms / 1_000
                 ),
             };
-            report(shard, FailureKind::BackupLate, &text).await;
+            report(context, FailureKind::BackupLate, &text).await;
         } else if point_ms > 0 && age_ms <= late_ms {
-            resolve(shard, FailureKind::BackupLate).await;
+            resolve(context, FailureKind::BackupLate).await;
         }
         io.sleep_until(io.now().after_ms(REVIEW_MS)).await;
     }
 }
 
 /// 0 if there is none. A broker that no coordinator has reached knows it from the metadata.
-fn recovery_point_ms<I: Io>(shard: &Shard<I>) -> i64 {
-    match shard
+fn recovery_point_ms<I: Io>(context: &TieringContext<I>) -> i64 {
+    match context
         .backup
         .announcement
         .get()
         .map(|it| it.recovery_point_ms)
     {
         Some(0) => 0,
-        announced => shard
+        announced => context
             .with_image(stored_point_ms)
             .max(announced.unwrap_or(0)),
     }
@@ -128,28 +128,28 @@ fn stored_point_ms(image: &MetadataImage) -> i64 {
 }
 
 /// If the report is lost, the next one is shown.
-pub(crate) async fn report<I: Io>(shard: &Shard<I>, kind: FailureKind, text: &str) {
-    shard.backup.reported.borrow_mut().insert(kind);
+pub(crate) async fn report<I: Io>(context: &TieringContext<I>, kind: FailureKind, text: &str) {
+    context.backup.reported.borrow_mut().insert(kind);
     let report = ReportFailure {
-        broker: shard.broker,
+        broker: context.broker,
         kind,
         text: text.to_owned(),
     };
-    let _ = shard.peers.call_controller(report).await;
+    let _ = context.peers.call_controller(report).await;
 }
 
 /// Withdraws this shard's report, if it has made one. Below feature level 12 that has to expire.
-pub(crate) async fn resolve<I: Io>(shard: &Shard<I>, kind: FailureKind) {
-    let is_reported = shard.backup.reported.borrow().contains(&kind);
-    if !is_reported || shard.with_image(|it| it.feature_level) < Level::SAFE_DEFAULTS {
+pub(crate) async fn resolve<I: Io>(context: &TieringContext<I>, kind: FailureKind) {
+    let is_reported = context.backup.reported.borrow().contains(&kind);
+    if !is_reported || context.with_image(|it| it.feature_level) < Level::SAFE_DEFAULTS {
         return;
     }
     let call = ResolveFailure {
-        broker: shard.broker,
+        broker: context.broker,
         kind,
     };
-    if shard.peers.call_controller(call).await.is_ok() {
-        shard.backup.reported.borrow_mut().remove(&kind);
+    if context.peers.call_controller(call).await.is_ok() {
+        context.backup.reported.borrow_mut().remove(&kind);
     }
 }
 

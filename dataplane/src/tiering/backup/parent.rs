@@ -8,17 +8,17 @@ use crate::io::Io;
 use crate::io::objects::StoreError;
 use crate::log::remote::snapshot::{SnapshotId, StoredImage, parse_sequence, snapshots_directory};
 use crate::messages::catalog::Catalog;
-use crate::shard::Shard;
+use crate::shard::task_state::TieringContext;
 
 /// That of the snapshot which the newest claim names. If that is lost, or the claims were deleted,
 /// an earlier snapshot still leads to the copies that no log has.
 pub(super) async fn read_catalog<I: Io>(
-    shard: &Shard<I>,
+    context: &TieringContext<I>,
     newest: Option<SnapshotId>,
 ) -> Result<Catalog, StoreError> {
-    let cluster = shard.with_image(|image| image.cluster_id.clone());
+    let cluster = context.with_image(|image| image.cluster_id.clone());
     if let Some(snapshot) = newest {
-        match read(shard, snapshot.part_name(&cluster, 0)).await {
+        match read(context, snapshot.part_name(&cluster, 0)).await {
             Err(error) if is_lost(&error) => {
                 tracing::error!(%error, "the newest snapshot is lost; a running backup copies every partition again");
             }
@@ -26,7 +26,7 @@ pub(super) async fn read_catalog<I: Io>(
         }
     }
     let directory = snapshots_directory(&cluster);
-    let mut names = shard
+    let mut names = context
         .partitions
         .remote
         .store
@@ -35,7 +35,7 @@ pub(super) async fn read_catalog<I: Io>(
     names.retain(|it| it.ends_with(".0"));
     names.sort_by_key(|it| Reverse(parse_sequence(it)));
     for name in names {
-        match read(shard, format!("{directory}/{name}")).await {
+        match read(context, format!("{directory}/{name}")).await {
             Ok(catalog) => {
                 let is_paused = parse_sequence(&name) > Some(catalog.cut.sequence);
                 return Ok(retained::salvage(catalog, is_paused));
@@ -47,8 +47,8 @@ pub(super) async fn read_catalog<I: Io>(
     Ok(Catalog::default())
 }
 
-async fn read<I: Io>(shard: &Shard<I>, name: String) -> Result<Catalog, StoreError> {
-    let store = &shard.partitions.remote.store;
+async fn read<I: Io>(context: &TieringContext<I>, name: String) -> Result<Catalog, StoreError> {
+    let store = &context.partitions.remote.store;
     let load = || {
         store.get(name.clone(), None, |bytes| {
             match StoredImage::decode(&bytes)?.backup {
@@ -57,5 +57,5 @@ async fn read<I: Io>(shard: &Shard<I>, name: String) -> Result<Catalog, StoreErr
             }
         })
     };
-    read_patiently(&shard.io, load).await
+    read_patiently(&context.io, load).await
 }

@@ -10,7 +10,7 @@ use crate::io::Io;
 use crate::log::remote::format::Kind;
 use crate::messages::backup::{BackupRequest, Copied, CopyRequest, CopyTask, Obstacle};
 use crate::messages::catalog::{BackupNames, Entry};
-use crate::shard::Shard;
+use crate::shard::task_state::TieringContext;
 
 /// For a pass with its last uploads.
 const COPY_MS_MAX: u64 = 900_000;
@@ -18,7 +18,7 @@ const COPY_MS_MAX: u64 = 900_000;
 const CALL_BYTES_MAX: usize = 4 << 20;
 
 pub(super) async fn run<I: Io>(
-    shard: &Shard<I>,
+    context: &TieringContext<I>,
     tasks: BTreeMap<BrokerId, Vec<CopyTask>>,
     sequence: u64,
     interval_ms: u64,
@@ -31,35 +31,39 @@ pub(super) async fn run<I: Io>(
                 interval_ms,
                 tasks: take_call(&mut tasks),
             };
-            copied.extend(call(shard, broker, request).await);
+            copied.extend(call(context, broker, request).await);
         }
         copied
     });
     join_all(passes).await.into_iter().flatten().collect()
 }
 
-async fn call<I: Io>(shard: &Shard<I>, broker: BrokerId, request: CopyRequest) -> Vec<Copied> {
-    let deadline = shard.io.now().after_ms(COPY_MS_MAX);
+async fn call<I: Io>(
+    context: &TieringContext<I>,
+    broker: BrokerId,
+    request: CopyRequest,
+) -> Vec<Copied> {
+    let deadline = context.io.now().after_ms(COPY_MS_MAX);
     let message = BackupRequest::Copy(request.clone());
-    let copied = match cut::ask(shard, broker, &message, deadline).await {
+    let copied = match cut::ask(context, broker, &message, deadline).await {
         Ok(response) => response.copied,
         Err(error) => {
             tracing::debug!(%error, "a broker has not copied its records");
             return Vec::new();
         }
     };
-    if broker == shard.broker {
+    if broker == context.broker {
         return copied;
     }
     // A broker with other settings may have uploaded to a copy of the store, claims included.
-    let names = shard.with_image(|image| BackupNames::new(&image.cluster_id));
+    let names = context.with_image(|image| BackupNames::new(&image.cluster_id));
     let tasks = request.tasks.iter();
     let before = BTreeMap::from_iter(tasks.map(|it| (it.sample.partition, &it.entry)));
     let uploaded = |it: &Copied| new_object(&names, before.get(&it.partition)?, it);
     let Some(name) = copied.iter().find_map(uploaded) else {
         return copied;
     };
-    let store = &shard.partitions.remote.store;
+    let store = &context.partitions.remote.store;
     let Err(error) = store.get(name, Some(0..1), |_| anyhow::Ok(())).await else {
         return copied;
     };

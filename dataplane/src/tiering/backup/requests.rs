@@ -15,21 +15,21 @@ use super::retained;
 use crate::io::Io;
 use crate::io::objects::StoreError;
 use crate::messages::catalog::{BackupNames, Catalog, Entry};
-use crate::shard::Shard;
 use crate::shard::backup_port::backup_config;
+use crate::shard::task_state::TieringContext;
 
 /// Stores the plans that were made for the snapshot with this sequence number.
 pub(super) async fn store_plans<I: Io>(
-    shard: &Shard<I>,
+    context: &TieringContext<I>,
     catalog: &Catalog,
     sequence: u64,
 ) -> Result<(), StoreError> {
-    let image = shard.image();
+    let image = context.image();
     let names = BackupNames::new(&image.cluster_id);
     for (topic, load) in &catalog.loads {
         if load.plan.sequence == sequence {
             let bytes = retained::plan_of(*topic, load).encode(image.feature_level);
-            let store = &shard.partitions.remote.store;
+            let store = &context.partitions.remote.store;
             store.create(names.plan(load.plan), bytes).await?;
         }
     }
@@ -37,9 +37,9 @@ pub(super) async fn store_plans<I: Io>(
 }
 
 /// Tells the controllers what the snapshot with this sequence number has, unless they know.
-pub(super) async fn report<I: Io>(shard: &Shard<I>, catalog: &Catalog, sequence: u64) {
+pub(super) async fn report<I: Io>(context: &TieringContext<I>, catalog: &Catalog, sequence: u64) {
     let report = retained::report(catalog, sequence);
-    let is_news = shard.with_image(|image| {
+    let is_news = context.with_image(|image| {
         let known = &image.backup;
         let is_new = |(topic, plan): (&TopicId, &LoadPlan)| {
             (known.loads.get(topic)).is_some_and(|it| it.plan != Some(*plan))
@@ -50,26 +50,26 @@ pub(super) async fn report<I: Io>(shard: &Shard<I>, catalog: &Catalog, sequence:
                 || report.plans.iter().any(is_new))
     });
     if is_news {
-        change(shard, BackupChange::Report(report)).await;
+        change(context, BackupChange::Report(report)).await;
     }
 }
 
 /// A partition that serves has been loaded, and only those that serve have samples.
-pub(super) async fn finish_loads<I: Io>(shard: &Shard<I>, cut: &Cut) {
+pub(super) async fn finish_loads<I: Io>(context: &TieringContext<I>, cut: &Cut) {
     for (id, _) in cut.image.backup.unfinished_loads() {
         let topic = cut.image.topics.get(id);
         let mut partitions = (0..).zip(topic.iter().flat_map(|it| &it.partitions));
         let is_loaded =
             |(number, record)| cut.samples.contains_key(&(*id, number)) && is_replicated(record);
         if partitions.all(is_loaded) {
-            change(shard, BackupChange::FinishLoad(*id)).await;
+            change(context, BackupChange::FinishLoad(*id)).await;
         }
     }
 }
 
 /// A partition that has reached a later cut has been loaded.
-pub(super) async fn finish_restore<I: Io>(shard: &Shard<I>, catalog: &Catalog) {
-    let image = shard.image();
+pub(super) async fn finish_restore<I: Io>(context: &TieringContext<I>, catalog: &Catalog) {
+    let image = context.image();
     let Some(sequence) = backup_config(&image).restore_sequence else {
         return;
     };
@@ -78,14 +78,18 @@ pub(super) async fn finish_restore<I: Io>(shard: &Shard<I>, catalog: &Catalog) {
         let record = topic.and_then(|it| it.partitions.get(*number as usize));
         entry.as_of.sequence > sequence && record.is_none_or(is_replicated)
     };
-    if catalog.partitions.iter().all(is_safe) && end_restore(shard, &image, sequence).await {
+    if catalog.partitions.iter().all(is_safe) && end_restore(context, &image, sequence).await {
         tracing::info!("every partition is loaded from the backup");
     }
 }
 
-async fn end_restore<I: Io>(shard: &Shard<I>, image: &MetadataImage, sequence: u64) -> bool {
+async fn end_restore<I: Io>(
+    context: &TieringContext<I>,
+    image: &MetadataImage,
+    sequence: u64,
+) -> bool {
     if image.feature_level >= Level::SAFE_DEFAULTS {
-        return change(shard, BackupChange::FinishRestore { sequence }).await;
+        return change(context, BackupChange::FinishRestore { sequence }).await;
     }
     let deletion = ConfigChange {
         resource: ConfigResource::Broker(None),
@@ -96,7 +100,7 @@ async fn end_restore<I: Io>(shard: &Shard<I>, image: &MetadataImage, sequence: u
         changes: vec![deletion],
         validate_only: false,
     };
-    shard.peers.call_controller_batch(call).await == [Ok(())]
+    context.peers.call_controller_batch(call).await == [Ok(())]
 }
 
 /// Until a follower has the loaded records too, the next leader may have to load them again.
@@ -105,8 +109,8 @@ fn is_replicated(record: &PartitionRecord) -> bool {
 }
 
 /// The next snapshot repeats a call that fails.
-async fn change<I: Io>(shard: &Shard<I>, change: BackupChange) -> bool {
-    let result = shard.peers.call_controller(ChangeBackup(change)).await;
+async fn change<I: Io>(context: &TieringContext<I>, change: BackupChange) -> bool {
+    let result = context.peers.call_controller(ChangeBackup(change)).await;
     let logged = result.inspect_err(|error| tracing::debug!(%error, "cannot report on the backup"));
     logged.is_ok()
 }

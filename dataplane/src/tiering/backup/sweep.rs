@@ -17,8 +17,8 @@ use crate::io::{Instant, Io};
 use crate::log::remote::format::parse_object;
 use crate::log::remote::snapshot::OWNER;
 use crate::messages::catalog::{BackupNames, Catalog, GENERATION_RANDOM_BITS, Listed, LogCopy};
-use crate::shard::Shard;
 use crate::shard::backup_port::backup_config;
+use crate::shard::task_state::TieringContext;
 use crate::task::pace::Pace;
 use crate::tiering::garbage::Garbage;
 use crate::tiering::sweep::{find_dead_objects, live_objects};
@@ -32,7 +32,7 @@ const LATE_UPLOAD_MS_MAX: u64 = 3_600_000;
 pub(super) type Missing = BTreeSet<(PartitionId, Listed)>;
 
 pub(super) struct Sweep<I: Io> {
-    shard: Rc<Shard<I>>,
+    context: Rc<TieringContext<I>>,
     garbage: Rc<Garbage<I>>,
     /// The newest catalog that this broker has stored.
     catalog: RefCell<Arc<Catalog>>,
@@ -46,9 +46,9 @@ pub(super) struct Sweep<I: Io> {
 }
 
 impl<I: Io> Sweep<I> {
-    pub(super) fn new(shard: Rc<Shard<I>>, garbage: Rc<Garbage<I>>) -> Rc<Self> {
+    pub(super) fn new(context: Rc<TieringContext<I>>, garbage: Rc<Garbage<I>>) -> Rc<Self> {
         Rc::new(Sweep {
-            shard,
+            context,
             garbage,
             catalog: RefCell::default(),
             due: Cell::default(),
@@ -61,34 +61,34 @@ impl<I: Io> Sweep<I> {
 
     /// Starts a sweep if one is due. The snapshot with this sequence number has the catalog.
     pub(super) fn note_stored(self: &Rc<Self>, catalog: Arc<Catalog>, sequence: u64) {
-        let shard = &self.shard;
+        let context = &self.context;
         self.catalog.replace(catalog.clone());
-        let interval_ms = shard.with_image(backup_config).interval_ms;
+        let interval_ms = context.with_image(backup_config).interval_ms;
         if interval_ms.is_some() || !catalog.partitions.is_empty() {
             self.is_empty.set(false);
-            (self.uploads_end).set(shard.io.now().after_ms(LATE_UPLOAD_MS_MAX));
+            (self.uploads_end).set(context.io.now().after_ms(LATE_UPLOAD_MS_MAX));
         }
-        if self.is_empty.get() || shard.io.now() < self.due.get() {
+        if self.is_empty.get() || context.io.now() < self.due.get() {
             return;
         }
         // What this sweep finds is deleted before the next one.
-        let interval_ms = interval_ms.unwrap_or(shard.settings.tiered_snapshot_interval);
-        let pause_ms = shard.settings.tiered_delete_delay + 2 * interval_ms;
+        let interval_ms = interval_ms.unwrap_or(context.settings.tiered_snapshot_interval);
+        let pause_ms = context.settings.tiered_delete_delay + 2 * interval_ms;
         self.due.set(Instant(u64::MAX));
         let sweep = self.clone();
-        shard.io.spawn(async move {
+        context.io.spawn(async move {
             // The store logs and counts a failure, and the next sweep finds what this one misses.
             let _ = sweep.run(&catalog, sequence).await;
-            sweep.due.set(sweep.shard.io.now().after_ms(pause_ms));
+            sweep.due.set(sweep.context.io.now().after_ms(pause_ms));
         });
     }
 
     async fn run(&self, catalog: &Catalog, sequence: u64) -> Result<(), StoreError> {
-        let shard = &self.shard;
-        let store = &shard.partitions.remote.store;
-        let names = shard.with_image(|image| BackupNames::new(&image.cluster_id));
-        let registration = shard.registration();
-        let restoring = shard.with_image(backup_config).restore_sequence;
+        let context = &self.context;
+        let store = &context.partitions.remote.store;
+        let names = context.with_image(|image| BackupNames::new(&image.cluster_id));
+        let registration = context.metadata.registration();
+        let restoring = context.with_image(backup_config).restore_sequence;
         let mut live = BTreeSet::from_iter(catalog.loads.values().map(|it| Listed::Plan(it.plan)));
         let mut pace = Pace::default();
         for (number, copy) in catalog.current_copies().chain(catalog.retained_copies()) {
@@ -101,9 +101,10 @@ impl<I: Io> Sweep<I> {
             present.extend(self.list(&names).await?);
         }
         if !present.is_empty() {
-            (self.uploads_end).set(shard.io.now().after_ms(LATE_UPLOAD_MS_MAX));
+            (self.uploads_end).set(context.io.now().after_ms(LATE_UPLOAD_MS_MAX));
         }
-        self.is_empty.set(shard.io.now() >= self.uploads_end.get());
+        self.is_empty
+            .set(context.io.now() >= self.uploads_end.get());
         for object in present.difference(&live) {
             pace.step().await;
             let dead = match *object {
@@ -130,7 +131,7 @@ impl<I: Io> Sweep<I> {
                     continue;
                 }
             };
-            if registration == shard.registration() {
+            if registration == context.metadata.registration() {
                 self.garbage.add(dead);
             }
         }
@@ -148,7 +149,7 @@ impl<I: Io> Sweep<I> {
     }
 
     async fn list(&self, names: &BackupNames) -> Result<BTreeSet<Listed>, StoreError> {
-        let store = &self.shard.partitions.remote.store;
+        let store = &self.context.partitions.remote.store;
         let listed = store.list(names.directory()).await?;
         Ok(listed
             .iter()
@@ -159,7 +160,7 @@ impl<I: Io> Sweep<I> {
     /// An unmounted directory has empty listings. So an object counts as missing only if a second
     /// listing after this check lacks it too.
     async fn check_mounted(&self) -> Result<(), StoreError> {
-        let store = &self.shard.partitions.remote.store;
+        let store = &self.context.partitions.remote.store;
         store.get(OWNER.to_owned(), None, |_| anyhow::Ok(())).await
     }
 
@@ -182,9 +183,9 @@ impl<I: Io> Sweep<I> {
         let Listed::Base { partition, .. } = listed else {
             return Ok(());
         };
-        let shard = &self.shard;
-        let tier = &shard.partitions.remote;
-        let registration = shard.registration();
+        let context = &self.context;
+        let tier = &context.partitions.remote;
+        let registration = context.metadata.registration();
         let catalog = self.catalog.borrow().clone();
         let current = catalog.partitions.get(&partition).into_iter();
         let current = current
@@ -202,7 +203,10 @@ impl<I: Io> Sweep<I> {
         };
         let directory = names.base(&newest, partition.1);
         // Until then, no object that this catalog names is deleted.
-        let valid_until = shard.io.now().after_ms(shard.settings.tiered_delete_delay);
+        let valid_until = context
+            .io
+            .now()
+            .after_ms(context.settings.tiered_delete_delay);
         let find = async || match find_dead_objects(tier, &directory, &newest).await {
             Err(error) if matches!(error.cause, Cause::NotFound) => Ok((Vec::new(), 1)),
             found => found.map(|it| (it.dead, it.missing)),
@@ -213,7 +217,7 @@ impl<I: Io> Sweep<I> {
             (dead, missing) = find().await?;
         }
         let is_valid =
-            shard.io.now() < valid_until || Arc::ptr_eq(&catalog, &self.catalog.borrow());
+            context.io.now() < valid_until || Arc::ptr_eq(&catalog, &self.catalog.borrow());
         if missing > 0 && is_valid {
             self.missing.borrow_mut().insert((partition, listed));
         }
@@ -222,7 +226,7 @@ impl<I: Io> Sweep<I> {
             let id_of = |name: &str| parse_object(name.rsplit('/').next()?);
             dead.retain(|name| id_of(name).is_some_and(|(id, _)| !kept.contains(&id)));
         }
-        if registration == shard.registration() {
+        if registration == context.metadata.registration() {
             self.garbage.add(dead);
         }
         Ok(())

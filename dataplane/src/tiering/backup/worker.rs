@@ -51,12 +51,17 @@ pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>, mut inbox: UnboundedReceiver
                 recovery_point_ms,
                 is_in_round,
             } => {
-                worker.shard.backup.announcement.set(Some(Announcement {
-                    coordinator: BrokerId(coordinator),
-                    recovery_point_ms,
-                    is_in_round,
-                    at: worker.shard.io.now(),
-                }));
+                worker
+                    .shard
+                    .tiering
+                    .backup
+                    .announcement
+                    .set(Some(Announcement {
+                        coordinator: BrokerId(coordinator),
+                        recovery_point_ms,
+                        is_in_round,
+                        at: worker.shard.io.now(),
+                    }));
                 BackupResponse::default()
             }
             BackupRequest::Close { token, hold_ms } => worker.close(token, hold_ms),
@@ -88,14 +93,14 @@ impl<I: Io> Worker<I> {
         let until = shard.io.now().after_ms(hold_ms.min(HOLD_MS_MAX));
         self.closure.set(Some(Closure { token, until }));
         shard.partitions.cut_gate.close_until(until);
-        shard.backup.upload_rate.set(0);
+        shard.tiering.backup.upload_rate.set(0);
         self.hold_retention(shard.with_image(|image| image.index));
         BackupResponse::default()
     }
 
     fn hold_retention(&self, index: u64) {
         let until = self.shard.io.now().after_ms(RETENTION_HOLD_MS);
-        (self.shard.backup.retention_hold).set(Some(RetentionHold { index, until }));
+        (self.shard.tiering.backup.retention_hold).set(Some(RetentionHold { index, until }));
     }
 
     fn open(&self, token: u64) -> BackupResponse {
@@ -122,7 +127,7 @@ impl<I: Io> Worker<I> {
     }
 
     async fn copy(self: Rc<Self>, request: CopyRequest) -> BackupResponse {
-        if let Some(hold) = self.shard.backup.retention_hold.get() {
+        if let Some(hold) = self.shard.tiering.backup.retention_hold.get() {
             self.hold_retention(hold.index);
         }
         let copied = match self.check_store().await {
@@ -145,7 +150,9 @@ impl<I: Io> Worker<I> {
             return Ok(());
         }
         let broker = self.shard.broker;
-        let checked = Ownership::new(self.shard.clone()).allows_backup().await;
+        let checked = Ownership::new(self.shard.tiering.clone())
+            .allows_backup()
+            .await;
         let is_ours =
             checked.map_err(|error| Obstacle::Store(format!("broker {broker}: {error}")))?;
         self.has_checked_store.set(is_ours);

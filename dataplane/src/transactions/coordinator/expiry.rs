@@ -9,7 +9,6 @@ use crate::transactions::slot::{Outcome, Slot, millis};
 use control_api::image::COORDINATOR_SHARDS;
 use control_api::transactions::packing;
 use control_api::transactions::record::TransactionAction;
-use process_support::printable::Printable;
 use std::rc::Rc;
 
 /// Removals share a queue with producers' changes, so a backlog is removed in rounds of this size.

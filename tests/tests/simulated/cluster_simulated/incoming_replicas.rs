@@ -8,8 +8,6 @@ use millrace_tests::sweep::for_each_seed;
 
 use super::rig::Rig;
 
-const MIN_ISR: (&str, &str) = ("min.insync.replicas", "2");
-
 fn reassign(rig: &Rig, target: Option<&[i32]>) {
     let command = MetaCommand::ReassignPartitions(vec![Reassignment {
         topic: rig.place.id,

@@ -176,11 +176,6 @@ impl Members {
         self.totals.bytes + self.subscriptions.bytes()
     }
 
-    /// An upper bound of what all of them take in the control plane.
-    pub(super) fn stored_bytes(&self) -> usize {
-        self.totals.bytes + self.subscriptions.stored_bytes()
-    }
-
     pub fn get(&self, id: &str) -> Option<&Member> {
         self.by_id.get(id)
     }

@@ -36,7 +36,6 @@ pub(in crate::groups) struct Subscriptions {
     /// Of the group's latest heartbeat. It stands in for restored members, which are told nothing before their own heartbeat.
     latest_viewer: Option<TopicViewer>,
     bytes: usize,
-    stored_bytes: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -69,11 +68,6 @@ impl Subscriptions {
         self.bytes
     }
 
-    /// About what they take in the control plane.
-    pub(super) fn stored_bytes(&self) -> usize {
-        self.stored_bytes
-    }
-
     pub(super) fn get(&self, id: SubscriptionId) -> &Subscription {
         &self.entries[&id].subscription
     }
@@ -94,7 +88,6 @@ impl Subscriptions {
             entry
         });
         entry.members += 1;
-        self.stored_bytes += entry.stored_bytes;
         id
     }
 
@@ -103,7 +96,6 @@ impl Subscriptions {
             return;
         };
         entry.members -= 1;
-        self.stored_bytes -= entry.stored_bytes;
         if entry.members == 0 {
             self.bytes -= entry.bytes();
             self.ids.remove(&entry.subscription);

@@ -30,7 +30,7 @@ const REBALANCE_MS: u64 = 20_000;
 fn image(index: u64, partitions: &[usize]) -> MetadataImage {
     let mut image = MetadataImage {
         index,
-        feature_level: Level::NEWEST,
+        feature_level: control_api::level::Level::NEWEST,
         ..MetadataImage::default()
     };
     for (number, count) in (0_u8..).zip(partitions) {

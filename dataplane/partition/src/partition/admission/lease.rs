@@ -12,7 +12,6 @@ use crate::partition::admission::deleted_topics::DeletedTopics;
 use crate::partition::leader::successors::Successors;
 use control_api::image::MetadataImage;
 use control_api::isolation::SUPPORT_MS;
-use control_api::level::Level;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
