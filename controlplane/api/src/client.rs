@@ -386,12 +386,9 @@ impl ControlClient {
         SILENCE_MAX + self.pool.round_trip(address) + response_time
     }
 
-    /// Only brokers use relays, so a request is relayed once at most. A broker without metadata
-    /// does not know the feature level; an older controller just closes the connection.
+    /// Only brokers use relays, so a request is relayed once at most.
     fn note_unreachable(&self, address: &str) {
-        let level = self.level.get();
-        if self.role == Role::Broker && (level == Level::FIRST || level >= Level::PARTIAL_FAILURES)
-        {
+        if self.role == Role::Broker {
             self.unreachable.insert(address);
         }
     }

@@ -1,6 +1,6 @@
 //! Questions that any controller answers from its own state. They need feature level 11.
 //!
-//! `Request` and `Response` are released and cannot grow, so these have a frame kind of their own.
+//! They have a frame kind of their own, which is never relayed to a leader.
 
 use rkyv::{Archive, Deserialize, Serialize};
 

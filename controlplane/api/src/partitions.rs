@@ -63,11 +63,12 @@ pub fn topic_config(
 ///
 /// The replicas that a reassignment is `adding` do not count while all others are in the ISR.
 /// Otherwise they count, so that one of them does not commit alone in place of a sole replica.
-pub fn min_isr_cap(level: Level, record: &PartitionRecord, adding: &[BrokerId]) -> usize {
+pub fn min_isr_cap(record: &PartitionRecord, adding: &[BrokerId]) -> usize {
     let original = || record.replicas.iter().filter(|id| !adding.contains(id));
-    match level >= Level::INCOMING_REPLICAS && original().all(|id| record.in_sync.contains(id)) {
-        true => original().count(),
-        false => record.replicas.len(),
+    if original().all(|id| record.in_sync.contains(id)) {
+        original().count()
+    } else {
+        record.replicas.len()
     }
 }
 

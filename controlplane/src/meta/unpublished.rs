@@ -7,6 +7,7 @@ use crate::command::AvoidedBrokers;
 use control_api::balancing::MoveReason;
 use control_api::ids::{BrokerId, DiskId, LeaderEpoch, TopicId};
 use control_api::image::{MetadataImage, PartitionRecord};
+use control_api::level::Level;
 use control_api::map::Map;
 use control_api::partitions::{in_sync_needed, min_isr_cap};
 use control_api::recovery::RecoveryState;
@@ -164,7 +165,11 @@ pub(super) fn has_enough(
     record: &PartitionRecord,
     adding: &[BrokerId],
 ) -> bool {
-    let cap = min_isr_cap(image.feature_level, record, adding);
+    let cap = if image.feature_level >= Level::INCOMING_REPLICAS {
+        min_isr_cap(record, adding)
+    } else {
+        record.replicas.len()
+    };
     let topic = image.topics.get(&topic);
     let needed = topic.map(|topic| in_sync_needed(image, topic, cap));
     needed.is_none_or(|needed| record.in_sync.len() >= needed)

@@ -126,7 +126,7 @@ fn findings(image: &MetadataImage, ongoing: &UnderWay, reported: &[PartitionHeal
             let health = reported.get(&(topic.id, number)).copied();
             let adding = ongoing.get(&(topic.id, number));
             let adding = adding.map_or(&[][..], |it| &it.adding);
-            let wanted = wanted.min(min_isr_cap(image.feature_level, record, adding));
+            let wanted = wanted.min(min_isr_cap(record, adding));
             for (finding, broker) in of_partition(record, adding.len(), wanted, health) {
                 let on = broker.map_or_else(String::new, |id| format!(" (broker {id})"));
                 let name = format!("{}-{number}{on}", topic.name);

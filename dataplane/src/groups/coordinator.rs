@@ -1,8 +1,8 @@
 //! The groups that one shard coordinates: it gives them what clients ask, lets time pass, and does what they want done.
 //!
-//! Which shard of which broker a group is on follows from its name and the metadata (`coordination/ownership.rs`); requests hop there. From feature level 5
-//! on the control plane keeps each generation before its members have their assignments, so another coordinator goes on with them
-//! (`claims.rs`). Below it, and whenever another one has taken over, what is here is forgotten: whoever waits is told, and finds that one.
+//! Which shard of which broker a group is on follows from its name and the metadata (`coordination/ownership.rs`); requests hop there.
+//! The control plane keeps each generation before its members have their assignments, so another coordinator goes on with them
+//! (`claims.rs`). Whenever another one has taken over, what is here is forgotten: whoever waits is told, and finds that one.
 
 mod consumers;
 mod decisions;

@@ -1,4 +1,4 @@
-//! What the backup's coordinator asks of every shard. It needs feature level 11.
+//! What the backup's coordinator asks of every shard.
 
 use control_api::share::PartitionId;
 use rkyv::{Archive, Deserialize, Serialize};

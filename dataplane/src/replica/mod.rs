@@ -13,7 +13,6 @@
 //! Call streams carry transaction requests between any two brokers. They share `connect.rs`, the handshake and the link with replication;
 //! `caller.rs` and `callee.rs` are their two ends. They also carry `probe.rs`'s requests.
 
-mod adding;
 mod call_frame;
 mod callee;
 pub mod caller;

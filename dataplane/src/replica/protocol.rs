@@ -11,18 +11,18 @@
 //!    | Arrivals: of back-dated records --------------->|      from feature level 12 on
 //!    | Append, Append, Progress, ... ----------------->|      many partitions beside each other, none waits for an answer
 //!    |<-------------- Stored: of many slots at a time -|
-//!    | Delete: where the log starts now -------------->|      from feature level 5 on
+//!    | Delete: where the log starts now -------------->|
 //!    |<-------------------------------------- Deleted -|
-//!    |<------------- Resend: a corrupt batch's offset -|      from feature level 8 on
+//!    |<------------- Resend: a corrupt batch's offset -|
 //!    | Repair: the batches from there on ------------->|
-//!    | Resend, and Repair in return: for the leader -->|      from feature level 10 on
-//!    |<------------ Redirect: open it on that shard ---|      from feature level 9 on, in place of Opened
-//!    | Cleaning: tombstone floor, cleaned offset ----->|      from feature level 9 on, once a log was compacted
+//!    | Resend, and Repair in return: for the leader -->|
+//!    |<------------ Redirect: open it on that shard ---|      in place of Opened
+//!    | Cleaning: tombstone floor, cleaned offset ----->|      once a log was compacted
 //!    |<------------------- Cleaned: its cleaned offset |
-//!    |<-------- NewLeader: who leads a newer epoch ---|      from feature level 11 on
+//!    |<-------- NewLeader: who leads a newer epoch ---|
 //!    |<---- Refused: the slot is over, the leader may open another
 //! ```
-//! From feature level 10 on, consecutive `Append` and `Progress` frames may be sent as one bundle, which has no slot:
+//! Consecutive `Append` and `Progress` frames may be sent as one bundle, which has no slot:
 //!
 //! ```text
 //! | length u32 | kind u8 | frame | frame | ...
@@ -62,7 +62,7 @@ pub enum ToFollower<'a> {
     },
     /// Remove what ends behind this.
     Cut { slot: Slot, to: Offset },
-    /// Remove everything, and begin here, at the leader's log start. `producers` is the producer state there, from feature level 9 on.
+    /// Remove everything, and begin here, at the leader's log start. `producers` is the producer state there.
     Begin {
         slot: Slot,
         at: Offset,
@@ -100,7 +100,7 @@ pub enum ToLeader {
         log_start: Offset,
         log_end: Offset,
         epochs: Vec<EpochStart>,
-        /// The log has lost its first records. From feature level 8 on.
+        /// The log has lost its first records.
         lacks_prefix: bool,
     },
     Ready {
@@ -155,7 +155,7 @@ pub enum Refusal {
     Superseded = 2,
     /// Its log has failed, or what came does not fit it.
     Failed = 3,
-    /// It holds committed records that the leader lacks. From feature level 8 on.
+    /// It holds committed records that the leader lacks.
     Committed = 4,
 }
 

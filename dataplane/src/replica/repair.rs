@@ -1,6 +1,6 @@
 //! Asks the peer of a replication stream for the batches that are corrupt here, and writes them in place.
 //!
-//! A follower asks its leader. From feature level 10 on, a leader asks all its followers, so one intact copy anywhere is enough.
+//! A follower asks its leader. A leader asks all its followers, so one intact copy anywhere is enough.
 
 use std::cell::Cell;
 

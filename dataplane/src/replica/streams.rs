@@ -14,7 +14,6 @@ use control_api::ids::{BrokerId, Incarnation, LeaderEpoch, RegisteredBroker};
 use control_api::image::MetadataImage;
 use control_api::partitions::{InSyncChange, InSyncRefusal};
 
-use super::adding::AddingLookup;
 use super::cause::Cause;
 use super::connect;
 use super::dial::Dialer;
@@ -558,7 +557,6 @@ fn lag_ms_max(image: &MetadataImage, broker: BrokerId) -> u64 {
 /// A shard that leads no followers has nothing to look at, and sleeps.
 async fn review<I: Io>(streams: Rc<Streams<I>>) {
     let io = streams.shard.io.clone();
-    let adding = AddingLookup::default();
     loop {
         let seen = streams.leads_more.generation();
         if streams.led.borrow().is_empty()
@@ -569,9 +567,6 @@ async fn review<I: Io>(streams: Rc<Streams<I>>) {
         }
         io.sleep_until(io.now().after_ms(REPLICA_REVIEW_MS)).await;
         streams.propose().await;
-        let led = streams.led.borrow();
-        let partitions = led.iter().map(|(key, led)| (*key, &led.partition));
-        adding.refresh(&streams.shard.io, &streams.shard.peers, partitions);
     }
 }
 

@@ -142,14 +142,12 @@ fn lead<I: Io>(
         return;
     }
     partition.lead_others(record.leader_epoch, &followers);
-    if let Some(epoch) = partition
-        .adding_replicas()
-        .epoch_with_unknown_adding_replicas()
-    {
-        let state = image.replica_state(key.topic, key.partition as u32);
-        let adding = state.map(|it| it.adding.clone()).unwrap_or_default();
-        (partition.adding_replicas()).set_adding_replicas(epoch, adding);
-    }
+    let state = image.replica_state(key.topic, key.partition as u32);
+    let is_isr_full = record.in_sync.len() == record.replicas.len();
+    let adding = state
+        .filter(|_| !is_isr_full)
+        .map_or(0, |it| it.adding.len());
+    partition.set_adding_replica_count(adding);
     shard
         .replication
         .newly_led

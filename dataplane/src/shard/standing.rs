@@ -34,7 +34,7 @@ pub(crate) fn publish<I: Io>(shard: &Shard<I>) {
                 &mut counts,
                 wanted,
                 record,
-                partition.adding_replicas().adding_replica_count(),
+                partition.adding_replica_count(),
             );
             let (replicas, in_sync) = (record.replicas.len(), record.in_sync.len());
             partition.metrics().set_leader(replicas, in_sync, wanted);

@@ -28,7 +28,7 @@ pub fn to_store(generation: Generation, timestamp_ms: i64) -> StoredGeneration {
     }
 }
 
-/// The actions that store a generation from feature level 9 on. `only` is the one member that differs from the stored generation, if the
+/// The actions that store a generation. `only` is the one member that differs from the stored generation, if the
 /// others are the same.
 pub fn parts(mut generation: StoredGeneration, only: Option<&str>) -> VecDeque<GroupAction> {
     if generation.bytes() <= PART_BYTES_MAX {

@@ -168,9 +168,6 @@ impl From<ErrorCode> for Refusal {
             ErrorCode::GroupMaxSizeReached => {
                 "The group has reached its maximum size, or the coordinator has no capacity for this member."
             }
-            ErrorCode::UnsupportedVersion => {
-                "Share groups and Streams groups need feature level 10."
-            }
             _ => {
                 return Refusal {
                     error,

@@ -294,7 +294,6 @@ impl<I: Io> Checkpointer<I> {
     /// Keeps a second copy of what deleted segments said about transactions. The next checkpoint retries a failure.
     async fn copy_into_start_marker(&self, checkpoint: &Checkpoint) {
         let (state, start) = (&*self.state, checkpoint.log_start);
-        // The same feature level allows interim checkpoints.
         let is_allowed = state.shared.uncheckpointed_bytes_max.get().is_some();
         let is_new = start > Offset(0) && start != self.copied_start.get();
         if !is_allowed || !is_new || checkpoint.producers.transactions.is_empty() {

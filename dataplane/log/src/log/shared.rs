@@ -133,7 +133,7 @@ impl LogShared {
         self.synced_segments.replace(synced);
     }
 
-    /// Call it once no earlier release can open the logs, which would not remove these files when it truncates. The logs that use the
+    /// The logs that use the
     /// journal then keep about `uncheckpointed_bytes_max` or less after their recovery points.
     pub fn allow_interim_checkpoints(&self, uncheckpointed_bytes_max: u64) {
         (self.uncheckpointed_bytes_max).set(Some(uncheckpointed_bytes_max));

@@ -26,7 +26,6 @@ pub use self::follower::role::FollowerRole;
 pub use self::follower::truncation_guard::{Permission, TruncationGuard};
 pub use self::identity::PartitionIdentity;
 pub use self::leader::acks::Acks;
-pub use self::leader::adding_replicas::AddingReplicas;
 pub use self::leader::role::LeaderRole;
 pub use self::leader::verification::Verification;
 pub use self::leadership::{FetchWaiter, Followers, Leadership};
@@ -42,7 +41,6 @@ use self::admission::deferred::DeferredBatches;
 use self::admission::interruption::Interruption;
 use self::follower::completeness::CompletenessState;
 use self::follower::truncation_guard::GuardState;
-use self::leader::adding_replicas::AddingState;
 use self::leader::stream_updates::Subscription;
 use self::leader::verification::VerificationState;
 use self::leader::watermark::{Stored, Watermark};
@@ -78,7 +76,7 @@ pub struct Partition<I: Io> {
     identity: PartitionIdentity,
     directory: PathBuf,
     deferred: DeferredBatches,
-    adding_replicas: AddingState,
+    adding_replicas: Cell<usize>,
     completeness: CompletenessState,
     deletion: DeletionState,
     truncation_guard: GuardState,
@@ -115,7 +113,7 @@ impl<I: Io> Partition<I> {
             leadership,
             interruption: Interruption::default(),
             deferred: DeferredBatches::default(),
-            adding_replicas: AddingState::default(),
+            adding_replicas: Cell::new(0),
             completeness: CompletenessState::default(),
             deletion: DeletionState::default(),
             verification: VerificationState::default(),
@@ -149,12 +147,18 @@ impl<I: Io> Partition<I> {
         }
     }
 
-    #[inline]
-    pub fn adding_replicas(&self) -> AddingReplicas<'_, I> {
-        AddingReplicas {
-            leadership: &self.leadership,
-            state: &self.adding_replicas,
-            leader: self.leader(),
+    /// The replicas that a reassignment is adding. They do not make it under-replicated (KIP-352).
+    pub fn adding_replica_count(&self) -> usize {
+        if self.leadership.is_alone() {
+            0
+        } else {
+            self.adding_replicas.get()
+        }
+    }
+
+    pub fn set_adding_replica_count(&self, count: usize) {
+        if self.adding_replicas.replace(count) != count {
+            self.leadership.tell_shard();
         }
     }
 
@@ -295,7 +299,6 @@ impl<I: Io> Partition<I> {
     pub fn lead_others(&self, epoch: LeaderEpoch, followers: &Followers) {
         let starts = self.starts(epoch);
         let had_enough = self.leadership.has_enough_in_sync();
-        self.adding_replicas().estimate_adding_replicas(followers);
         if self.leadership.set(true, epoch) {
             self.take_over(starts);
             self.log.begin_epoch(epoch);

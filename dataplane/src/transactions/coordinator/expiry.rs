@@ -1,5 +1,5 @@
 //! Removes idle ids after `transactional.id.expiration.ms`. Those beyond the budget leave the memory
-//! earlier: the controllers pack them, or below feature level 11 forget them.
+//! earlier: the controllers pack them.
 
 use super::Coordinator;
 use crate::io::{Instant, Io};

@@ -357,7 +357,7 @@ fn large_batches_busy_logs_and_few_logs_bypass_it() {
 }
 
 #[test]
-fn there_is_no_journal_before_the_feature_level_allows_it() {
+fn there_is_no_journal_before_the_shard_allows_it() {
     let simulation = simulation(3);
     let shard = Shard::boot(&simulation, durable());
     shard.produce(0..3);

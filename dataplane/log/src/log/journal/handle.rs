@@ -44,7 +44,6 @@ pub(super) struct Unwritten {
 pub struct Journal {
     pub(super) config: OnceCell<JournalConfig>,
     pub(super) mode: Cell<Mode>,
-    /// The cluster's feature level permits a journal.
     is_allowed: Cell<bool>,
     pub(super) is_backup_allowed: Cell<bool>,
     is_wanted: Cell<bool>,
@@ -78,7 +77,7 @@ impl Journal {
         }
     }
 
-    /// No broker will be replaced by a version that would leave a stale backup behind. It applies to a journal that is not prepared yet.
+    /// A journal that is prepared from now on gets a backup header. Those of level 9 have none.
     pub fn allow_backup(&self) {
         self.is_backup_allowed.set(true);
     }

@@ -5,23 +5,20 @@ use crate::partition::placement::routes::{PartitionKey, TopicRoute};
 use config_tables::topic_config::TopicConfig;
 use control_api::ids::TopicId;
 use control_api::image::{MetadataImage, PartitionRecord};
-use control_api::level::Level;
 use control_api::map::Map;
 use control_api::partitions::min_isr_cap;
 use control_api::replica_state::ReplicaState;
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 
 /// The part of a shard's metadata that the minimum depends on and that the routes lack.
 #[derive(Default)]
 pub struct MinIsr {
-    level: Cell<Level>,
     states: RefCell<Map<(TopicId, u32), ReplicaState>>,
 }
 
 impl MinIsr {
     /// Call it before the routes are rebuilt from `image`.
     pub fn update(&self, image: &MetadataImage) {
-        self.level.set(image.feature_level);
         self.states.replace(image.replica_states.clone());
     }
 
@@ -29,7 +26,7 @@ impl MinIsr {
     pub fn cap(&self, key: PartitionKey, record: &PartitionRecord) -> usize {
         let states = self.states.borrow();
         let state = states.get(&(key.topic, key.partition as u32));
-        min_isr_cap(self.level.get(), record, state.map_or(&[], |it| &it.adding))
+        min_isr_cap(record, state.map_or(&[], |it| &it.adding))
     }
 
     /// The ISR size that `acks=all` needs.

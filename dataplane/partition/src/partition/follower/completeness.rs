@@ -11,7 +11,6 @@ use crate::log::{Bound, EpochStart, Log, Loss, Offset};
 use crate::partition::leadership::Leadership;
 use crate::partition::maintenance::worklist::Task;
 
-/// It stays empty below feature level 10.
 #[derive(Clone, Default)]
 pub(crate) struct CompletenessState {
     /// The last leader epoch in which the log is known to have been valid. An empty log has nothing else to show its history.

@@ -1,7 +1,6 @@
 //! What a replica does while it leads: appends, acknowledgements and the high watermark.
 
 pub(super) mod acks;
-pub(super) mod adding_replicas;
 pub mod append;
 pub mod cross_shard_appends;
 pub(super) mod flush_deadline;

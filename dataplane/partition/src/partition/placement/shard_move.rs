@@ -13,7 +13,6 @@ use crate::partition::admission::deferred::DeferredBatches;
 use crate::partition::admission::interruption::Interruption;
 use crate::partition::follower::completeness::CompletenessState;
 use crate::partition::follower::truncation_guard::GuardState;
-use crate::partition::leader::adding_replicas::AddingState;
 use crate::partition::leader::verification::VerificationState;
 use crate::partition::leadership::{HandOver, SavedRole, Tenure};
 use crate::partition::maintenance::deletion::DeletionState;
@@ -27,7 +26,6 @@ pub struct SavedState {
     verification: VerificationState,
     interruption: Interruption,
     deferred: DeferredBatches,
-    adding_replicas: AddingState,
     completeness: CompletenessState,
     deletion: DeletionState,
     truncation_guard: GuardState,
@@ -91,7 +89,6 @@ impl SavedState {
             verification: partition.verification.clone(),
             interruption: partition.interruption.clone(),
             deferred: partition.deferred.clone(),
-            adding_replicas: partition.adding_replicas.clone(),
             completeness: partition.completeness.clone(),
             deletion: partition.deletion.clone(),
             truncation_guard: partition.truncation_guard.clone(),
@@ -107,7 +104,6 @@ impl SavedState {
         partition.verification = self.verification;
         partition.interruption = self.interruption;
         partition.deferred = self.deferred;
-        partition.adding_replicas = self.adding_replicas;
         partition.completeness = self.completeness;
         partition.deletion = self.deletion;
         partition.truncation_guard = self.truncation_guard;

@@ -145,7 +145,7 @@ impl<I: Io> Watched<I> {
         };
         self.replicas.push(timed(leader, true));
         // A moving replica is throttled.
-        let is_moving = partition.adding_replicas().adding_replica_count() > 0;
+        let is_moving = partition.adding_replica_count() > 0;
         partition.leader().with_followers(|known| {
             for it in known.followers() {
                 if it.in_sync || !is_moving && it.stored.is_some() && is_excluded(it.broker) {
