@@ -426,7 +426,7 @@ mod tests {
         let delete = vec![ConfigOperation::Delete("retention.ms".into())];
         assert_eq!(cluster.alter(of_topic(delete)), Ok(()));
         assert_eq!(cluster.configs().keys().collect::<Vec<_>>(), ["segment.ms"]);
-        for (name, value) in [("cleanup.policy", "compact"), ("retention.ms", "1")] {
+        for (name, value) in [("cleanup.policy", "nonsense"), ("retention.ms", "1")] {
             let append = ConfigOperation::Append(name.into(), value.into());
             assert!(refused(cluster.alter(of_topic(vec![append]))), "{name}");
         }

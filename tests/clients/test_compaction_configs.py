@@ -9,7 +9,6 @@ from confluent_kafka.admin import AdminClient
 
 from cluster import wait_until
 from millrace_command import SECONDS_MAX, error, output, result
-from release_cluster import ReleaseCluster, current_programs, unpack
 from release_data import set_default
 
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]

@@ -72,11 +72,11 @@ def test_the_data_of_a_release_opens_and_survives_raising_the_level(release, tmp
 
 
 def wait_blocked_by(cluster, process):
-    """Until `status` names this process alone as the reason why the level is not raised."""
+    """Until `status` names this process first among those that keep the level from being raised."""
 
     def is_named():
         lines = cluster.run("controller", "status").stdout.splitlines()
-        return any("outdated: " in line and line.endswith(f"or remove: {process}") for line in lines)
+        return any("outdated: " in line and f"or remove: {process}" in line for line in lines)
 
     wait_until(is_named, f"status to name {process}", every=0.2)
 

@@ -65,6 +65,9 @@ def test_the_data_opens_and_survives_raising_the_level(damaged, tmp_path, monkey
     (tmp_path / "controller").rename(tmp_path / "controller-1")
     with ReleaseCluster(current_programs(), tmp_path, controllers=1, brokers=3) as cluster:
         cluster.start_all()
+        if damaged == 3:
+            # It was the last to leave the ISR, so nobody can vouch for the other replicas.
+            wait_until(lambda: "replicated-table" in cluster.run("controller", "losses", "--acknowledge").stdout, "the loss")
         wait_healthy(cluster)
         for name in expected["open"]:
             Producer({"bootstrap.servers": cluster.bootstrap, "transactional.id": name}).init_transactions(SECONDS_MAX)

@@ -7,10 +7,8 @@ import time
 
 import pytest
 
-from release_cluster import ReleaseCluster, current_programs, unpack
 from secure import SecureCluster, acl, acl_filter, scram_upsertion
-from secure_client import ANY_ACL, Client
-from test_release_data import wait_healthy
+from secure_client import ANY_ACL
 
 UNSUPPORTED_VERSION, INVALID_REQUEST, POLICY_VIOLATION, RESOURCE_NOT_FOUND, UNACCEPTABLE_CREDENTIAL = 35, 42, 44, 91, 93
 ITEMS_MAX = 10_000

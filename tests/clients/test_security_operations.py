@@ -4,12 +4,8 @@ import subprocess
 
 import pytest
 
-from cluster import wait_until
 from millrace_command import error, output, result, run
-from release_cluster import ReleaseCluster, current_programs, unpack
 from secure import SecureCluster
-from secure_keys import write_private
-from test_release_data import wait_healthy
 
 
 @pytest.fixture(scope="module")

@@ -13,9 +13,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from cluster import ROOT, running_cluster, wait_until
 from metrics_reference import samples
-from release_cluster import ReleaseCluster, current_programs, unpack
 from skips import needs
-from test_release_data import wait_healthy
 
 sys.path.append(str(ROOT / "tests/conformance"))
 

@@ -9,6 +9,7 @@ import time
 from pathlib import Path
 
 import confluent_kafka
+import pytest
 
 from launcher import wait_until
 from libraries import create_topic
@@ -26,10 +27,10 @@ class MixedCluster(ReleaseCluster):
     """Each server runs the programs that were chosen when it started."""
 
     @property
-    def bootstrap(self):
+    def bootstrap(self) -> str:
         return ",".join(self.listen_address(*broker) for broker in BROKERS)
 
-    def replace(self, kind, number, programs, how):
+    def replace(self, kind: str, number: int, programs: Path, how: signal.Signals) -> None:
         self.stop(kind, number, how)
         self.programs = programs
         self.spawn(kind, number)
@@ -39,17 +40,17 @@ class MixedCluster(ReleaseCluster):
 class Transactions:
     """Commits the even numbers and aborts the odd ones, until it is stopped."""
 
-    def __init__(self, cluster, topic):
+    def __init__(self, cluster: MixedCluster, topic: str) -> None:
         self.topic = topic
-        self.committed = []
-        self.faults = []
+        self.committed: list[int] = []
+        self.faults: list[Exception] = []
         self.producer = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap, "transactional.id": topic})
         self.producer.init_transactions(SECONDS_MAX)
         self.stopping = threading.Event()
         self.thread = threading.Thread(target=self.work, daemon=True)
         self.thread.start()
 
-    def work(self):
+    def work(self) -> None:
         number = 0
         try:
             while not self.stopping.wait(0.02):
@@ -65,18 +66,18 @@ class Transactions:
         except confluent_kafka.KafkaException as fault:
             self.faults.append(fault)
 
-    def wait_for_more(self):
+    def wait_for_more(self) -> None:
         mark = len(self.committed) + 2
         wait_until(lambda: self.faults or len(self.committed) >= mark, "transactions", seconds=SECONDS_MAX)
         assert not self.faults, self.faults
 
-    def stop(self):
+    def stop(self) -> None:
         self.stopping.set()
         self.thread.join()
         assert not self.faults, self.faults
 
 
-def read_committed(cluster, topic):
+def read_committed(cluster: MixedCluster, topic: str) -> list[int]:
     consumer = confluent_kafka.Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": "reader", "enable.partition.eof": True})
     consumer.assign([confluent_kafka.TopicPartition(topic, 0, 0)])
     numbers = []
@@ -86,17 +87,17 @@ def read_committed(cluster, topic):
     return numbers
 
 
-def is_in_sync(cluster, topic):
+def is_in_sync(cluster: MixedCluster, topic: str) -> bool:
     admin = confluent_kafka.Producer({"bootstrap.servers": cluster.bootstrap})
     partitions = admin.list_topics(topic, timeout=SECONDS_MAX).topics[topic].partitions.values()
     return len(partitions) > 0 and all(len(it.isrs) == len(BROKERS) for it in partitions)
 
 
-def finalized(cluster):
+def finalized(cluster: MixedCluster) -> set[int]:
     return {row["finalized"] for row in cluster.ask("features")}
 
 
-def test_a_cluster_of_the_last_release_rolls_forward_and_back_and_loses_nothing(tmp_path, monkeypatch):
+def test_a_cluster_of_the_last_release_rolls_forward_and_back_and_loses_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(SNAPSHOT_BYTES, "8192")
     old = Path(os.environ["MILLRACE_RELEASE_BIN"])
     new = current_programs()
@@ -112,14 +113,13 @@ def test_a_cluster_of_the_last_release_rolls_forward_and_back_and_loses_nothing(
         transactions = Transactions(cluster, "transactions")
         clients = [load, metadata, transactions]
 
-        def roll(servers, programs, how):
+        def roll(servers: list[tuple[str, int]], programs: Path, how: signal.Signals) -> None:
             for server in servers:
                 started = time.monotonic()
                 cluster.replace(*server, programs, how)
                 for client in clients:
                     client.wait_for_more()
-                for topic in ["records", "transactions"]:
-                    wait_until(lambda topic=topic: is_in_sync(cluster, topic), f"the ISR of {topic}", every=0.5)
+                wait_until(lambda: is_in_sync(cluster, "records") and is_in_sync(cluster, "transactions"), "full ISRs", every=0.5)
                 print(*server, "runs", programs, f"after {how.name} and {time.monotonic() - started:.1f} s")
 
         roll(CONTROLLERS + BROKERS, new, signal.SIGTERM)

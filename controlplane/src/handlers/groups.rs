@@ -13,7 +13,7 @@ use control_api::owners::Ownership;
 
 impl<B: Backend> Handler<ClaimCoordinators> for Handlers<B> {
     async fn handle(&self, call: ClaimCoordinators) -> Outcome<ClaimCoordinators> {
-        self.change_offsets(OffsetsCommand::ClaimCoordinators(call.0))
+        self.change_offsets_at_level(OffsetsCommand::ClaimCoordinators(call.0))
             .await
     }
 }

@@ -15,13 +15,13 @@
 //! the broker is ahead of the controllers (`rollback.rs`).
 
 use super::door::Failure;
+pub use super::events::{Beaten, Effect, Event};
 use super::failures::Failures;
 use super::rollback::{GuardedImage, WATCH_PAUSE_MS};
 use super::watchdog::Watchdog;
 use crate::io::Instant;
-use crate::partition::placement::routes::{PartitionKey, ShardId};
 use crate::shard::message::{Changed, Metadata, Reached};
-use control_api::ids::{BrokerEpoch, BrokerId, Incarnation, Position, RegisteredBroker, TopicId};
+use control_api::ids::{BrokerEpoch, BrokerId, Incarnation, RegisteredBroker};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{BROKER_HEARTBEAT, BrokerHeartbeat, ControlError, MetadataUpdate};
@@ -43,63 +43,6 @@ const REFUSED_MS_MAX: u64 = 10_000;
 const SHUTDOWN_MS_MAX: u64 = 5_000;
 /// For so long it answers afterwards who leads now. A client that finds nobody where its leader was takes seconds to look elsewhere.
 const HAND_OVER_MS: u64 = 500;
-
-/// What the machine is told.
-#[derive(Debug)]
-#[allow(clippy::large_enum_variant, reason = "events are never queued")]
-pub enum Event {
-    /// Time passes.
-    Turn,
-    Registered(Result<BrokerEpoch, Failure>),
-    /// The fate of the heartbeat that was sent at `sent`.
-    Beat {
-        sent: Instant,
-        goodbye: bool,
-        answer: Result<Beaten, Failure>,
-    },
-    Update(MetadataUpdate),
-    /// The metadata stream ended or could not be opened.
-    StreamEnded,
-    /// How far a shard has come with the metadata that it was sent.
-    Reached(ShardId, Reached),
-    /// A shard runs.
-    Pulse(ShardId),
-    /// A partition's log has failed, or could not be opened.
-    Failed(PartitionKey),
-    /// Whether the controllers have heard of failures that were told under this registration.
-    ToldFailures {
-        epoch: BrokerEpoch,
-        partitions: Vec<(TopicId, u32)>,
-        heard: bool,
-    },
-    /// Storing has ended, well if an index is given.
-    Stored(Option<u64>),
-    WantsShutdown,
-    ShardStopped,
-}
-
-pub use control_api::calls::HeartbeatResponse as Beaten;
-
-/// What is to be done. The answer to each comes back as an event.
-#[derive(Clone, Debug)]
-pub enum Effect {
-    Register,
-    TellFailures {
-        broker: RegisteredBroker,
-        partitions: Vec<(TopicId, u32)>,
-    },
-    Beat(BrokerHeartbeat),
-    /// Follow the metadata after this place, on another stream than before.
-    Watch(Position),
-    /// Give the shards [`Machine::publications`], once they have what was published before.
-    Publish,
-    Store(Arc<MetadataImage>),
-    LeaseUntil(Instant),
-    Confirmed(Instant),
-    StopShards,
-    /// The process ends; for a reason that is an error, or in order.
-    End(Result<(), String>),
-}
 
 /// What the process is to the control plane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

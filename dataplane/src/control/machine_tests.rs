@@ -3,8 +3,8 @@
 use super::super::image_copy::DOUBT_PAUSE_MS;
 use super::*;
 use crate::limits::SHARD_SILENT_MS_MAX;
-use crate::shard::message::Changed;
-use control_api::ids::{LeaderEpoch, PartitionEpoch, TopicId};
+use crate::partition::placement::routes::{PartitionKey, ShardId};
+use control_api::ids::{LeaderEpoch, PartitionEpoch, Position, TopicId};
 use control_api::image::{BrokerRecord, MetadataEvent, PartitionRecord, TopicRecord};
 use std::collections::BTreeMap;
 

@@ -6,6 +6,7 @@ mod checkpointer;
 mod controllers_file;
 pub mod disk_file;
 pub mod door;
+mod events;
 mod failures;
 mod image_copy;
 mod image_file;

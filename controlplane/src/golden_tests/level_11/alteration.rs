@@ -9,7 +9,7 @@ use control_api::level::Level;
 use control_api::message::{Request, Response};
 use control_api::mirror::{MirrorChange, MirrorDefinition};
 
-pub(in crate::golden_tests) const COMMAND: &str = "meta-command-AlterMirror.1";
+pub(crate) const COMMAND: &str = "meta-command-AlterMirror.1";
 const NAME: &str = "kafka";
 
 fn command(change: MirrorChange) -> MetaCommand {

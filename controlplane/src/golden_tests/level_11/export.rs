@@ -9,7 +9,7 @@ use control_api::message::{CommittedOffset, Request, Response};
 use control_api::offsets_export::{Decision, ExportBegun, ExportPage, ShareStart};
 use control_api::tiering::OffsetPage;
 
-pub(in crate::golden_tests) fn requests() -> Vec<Request> {
+pub(crate) fn requests() -> Vec<Request> {
     let token = 77;
     vec![
         Request::BeginExport { token },
@@ -17,7 +17,7 @@ pub(in crate::golden_tests) fn requests() -> Vec<Request> {
     ]
 }
 
-pub(in crate::golden_tests) fn responses() -> Vec<Response> {
+pub(crate) fn responses() -> Vec<Response> {
     vec![Response::ExportBegun, Response::ExportPage(page("billing"))]
 }
 

@@ -9,7 +9,7 @@ use control_api::image::{MetadataEvent, MetadataImage};
 use control_api::level::Level;
 use std::collections::BTreeMap;
 
-pub(in crate::golden_tests) const IMAGE: &str = "image-MetadataImage-Handovers.3";
+pub(crate) const IMAGE: &str = "image-MetadataImage-Handovers.3";
 
 fn event() -> MetadataEvent {
     MetadataEvent::MirroredTopicChanged {

@@ -15,11 +15,11 @@ const GROUP: &str = "auditors";
 const PRINCIPAL: &str = "User:alice";
 const EPOCH: i32 = 100;
 
-pub(in crate::golden_tests) fn request() -> Request {
+pub(crate) fn request() -> Request {
     Request::ReportOwners(owners())
 }
 
-pub(in crate::golden_tests) fn command() -> OffsetsCommand {
+pub(crate) fn command() -> OffsetsCommand {
     OffsetsCommand::change_groups(vec![commit(GROUP, EPOCH, 1, TOPIC, "")], owners())
 }
 

@@ -15,11 +15,11 @@ use std::collections::BTreeMap;
 const NAME: &str = "kafka";
 const SOURCE_ID: TopicId = TopicId([9; 16]);
 
-pub(in crate::golden_tests) fn request() -> Request {
+pub(crate) fn request() -> Request {
     request_of(rewind())
 }
 
-pub(in crate::golden_tests) fn command() -> MetaCommand {
+pub(crate) fn command() -> MetaCommand {
     command_of(rewind())
 }
 

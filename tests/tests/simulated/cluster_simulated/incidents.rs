@@ -2,6 +2,9 @@
 
 use control_api::ids::{BrokerId, TopicId};
 use control_api::level::Level;
+use control_api::message::Response;
+use controlplane::command::MetaCommand;
+use controlplane::meta::MetaState;
 use dataplane::io::Io;
 use dataplane::log::limits::HUNG_MS;
 use millrace_tests::cluster::client::{Client, answer_reader};
@@ -233,11 +236,20 @@ fn the_isr_stays_if_most_replicas_are_slow_or_all_are_needed() {
                 let write_ms = 80;
                 let broker = BrokerId(*broker);
                 PartialFault::SlowDisk { broker, write_ms }.set(&rig.cluster, true);
-                never_hang(&rig, broker);
             }
-            let record = rig.record();
+            // These disks also stall for seconds. One that hangs for `HUNG_MS` reports that itself,
+            // and rightly leaves the ISR until it responds. Nothing else may shrink the ISR.
+            let mut members = rig.record().in_sync;
+            let topic = rig.place.id;
+            let witness = move |command: &MetaCommand, _: &Response, meta: &MetaState| {
+                let now = &meta.image().topics[&topic].partitions[0].in_sync;
+                let has_shrunk = members.iter().any(|id| !now.contains(id));
+                let is_report = matches!(command, MetaCommand::ReportReplicas(_));
+                assert!(!has_shrunk || is_report, "{slow:?}: {command:?}");
+                members.clone_from(now);
+            };
+            rig.cluster.control.borrow_mut().witness = Some(Box::new(witness));
             write_for(&mut rig, 20_000, -1);
-            assert_eq!(rig.record(), record, "{slow:?}");
         }
     });
 }

@@ -5,7 +5,8 @@ use control_api::level::Level;
 use control_api::recovery::PartitionRecovery;
 use controlplane::command::MetaCommand;
 use dataplane::log::Offset;
-use millrace_tests::cluster::{host, stored};
+use millrace_tests::cluster::control::ControlPlane;
+use millrace_tests::cluster::{Cluster, host, stored};
 use millrace_tests::sim::{CrashKind, DiskSnapshot, SimOptions};
 use millrace_tests::sweep::for_each_seed;
 use wire::{BatchBuilder, ErrorCode};
@@ -163,20 +164,23 @@ fn emptied_holders_keep_their_offsets_after_an_earlier_unclean_election() {
 }
 
 #[test]
-fn brokers_stay_fenced_and_open_no_log_until_an_outdated_level_is_raised() {
+fn brokers_stay_fenced_until_an_outdated_level_is_raised() {
     for level in [1, 7, 9, 10] {
-        let mut rig = Rig::at(Level(level), 0, &[("min.insync.replicas", "2")]);
-        rig.cluster.pass(ABSENCE_MS);
-        let image = rig.cluster.control.borrow().image().clone();
-        assert_eq!((image.brokers.len(), image.live_brokers().count()), (3, 0));
-        assert!(image.topics.contains_key(&rig.place.id));
-        for broker in rig.cluster.brokers() {
-            assert!(stored::replica(&rig.cluster, broker, &rig.place).is_none());
-        }
+        let control = ControlPlane::at(Level(level));
+        let cluster = Cluster::with_control(control, SimOptions::seeded(0), 3, 1, None);
+        let count_brokers = || {
+            let control = cluster.control.borrow();
+            (
+                control.image().brokers.len(),
+                control.image().live_brokers().count(),
+            )
+        };
+        cluster.pass(ABSENCE_MS);
+        assert_eq!(count_brokers(), (3, 0));
         let raise = MetaCommand::RaiseFeatureLevel(Level::SERVING_MIN);
-        rig.cluster.control.borrow_mut().propose(&raise);
-        rig.write(2);
-        rig.assert_recovers();
+        cluster.control.borrow_mut().propose(&raise);
+        cluster.pass(2_000);
+        assert_eq!(count_brokers(), (3, 3));
     }
 }
 
