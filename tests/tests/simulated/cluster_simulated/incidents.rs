@@ -108,24 +108,24 @@ fn writes_go_on_when_a_leader_loses_its_followers_one_after_the_other() {
     });
 }
 
-/// Each batch begins a segment, so the memory of these brokers fills up. Returns the last latency.
-fn write_cached(rig: &mut Rig, slow: &[i32], check: impl Fn(&Rig)) -> u64 {
+/// Each batch begins a segment, so the memory of these brokers fills up. Returns the latencies.
+fn write_cached(rig: &mut Rig, slow: &[i32], check: impl Fn(&Rig)) -> Vec<u64> {
     rig.write(1);
     for &broker in slow {
         never_hang(rig, BrokerId(broker));
         slow_disk(broker).set(&rig.cluster, true);
     }
-    let mut latency_ms = 0;
+    let mut latencies_ms = Vec::new();
     for number in 0..110 {
         let timestamp = SimOptions::seeded(0).wall_clock_ms + 10 * number;
         let mut batch = BatchBuilder::new(timestamp);
         batch.record(timestamp, None, Some(b"cached"), &[]);
         let batch = batch.build();
-        latency_ms = rig.time(|rig| _ = rig.produce(&batch));
+        latencies_ms.push(rig.time(|rig| _ = rig.produce(&batch)));
         rig.cluster.pass(100);
         check(rig);
     }
-    latency_ms
+    latencies_ms
 }
 
 fn caching(seed: u64) -> Rig {
@@ -138,7 +138,7 @@ fn one_slow_disk_leaves_the_isr_when_it_blocks_cached_appends() {
     for_each_seed(2, |seed| {
         for slow in [1, 3] {
             let mut rig = caching(seed);
-            assert!(write_cached(&mut rig, &[slow], |_| ()) < 40);
+            assert!(write_cached(&mut rig, &[slow], |_| ()).pop().unwrap() < 40);
             assert!(!rig.record().in_sync.contains(&BrokerId(slow)));
         }
     });
@@ -149,7 +149,9 @@ fn the_isr_stays_if_most_disks_block_cached_appends() {
     for_each_seed(2, |seed| {
         for slow in [&[1, 2, 3][..], &[1, 2]] {
             let is_whole = |rig: &Rig| assert_eq!(rig.record().in_sync.len(), 3, "{slow:?}");
-            assert!(write_cached(&mut caching(seed), slow, is_whole) > 40);
+            let latencies_ms = write_cached(&mut caching(seed), slow, is_whole);
+            // Appends were blocked. Not each one is: a stall of one disk lets the others catch up.
+            assert!(latencies_ms[100..].iter().any(|ms| *ms > 40));
         }
     });
 }
@@ -237,6 +239,17 @@ fn the_isr_stays_if_most_replicas_are_slow_or_all_are_needed() {
                 let broker = BrokerId(*broker);
                 PartialFault::SlowDisk { broker, write_ms }.set(&rig.cluster, true);
             }
+            // Until the leader has timed a write of the peers, a stall of seconds looks exactly like
+            // one among fast disks, which must leave the ISR.
+            let limit_stalls = |rig: &Rig, ms_max| {
+                for broker in rig.cluster.brokers() {
+                    (rig.cluster.simulation).limit_disk_stalls(&host(broker), ms_max);
+                }
+            };
+            limit_stalls(&rig, 1_000);
+            write_for(&mut rig, 3_000, -1);
+            assert_eq!(rig.record().in_sync.len(), 3, "{slow:?}");
+            limit_stalls(&rig, 60_000);
             // These disks also stall for seconds. One that hangs for `HUNG_MS` reports that itself,
             // and rightly leaves the ISR until it responds. Nothing else may shrink the ISR.
             let mut members = rig.record().in_sync;

@@ -16,8 +16,8 @@ const HEALTHY_BYTES_PER_MS: u64 = 16 << 10;
 const HEALTHY_REVIEWS_MAX: u32 = 3;
 const REVIEWS_MIN: u32 = 8;
 /// Slow disks also stall for longer. With one comparison for each so many milliseconds that the
-/// peers take, the comparisons span a hundred writes, and a few stalls do not fill them.
-const PEER_MS_PER_REVIEW: u64 = 5;
+/// peers take, the comparisons span 250 writes, and a few stalls do not fill them.
+const PEER_MS_PER_REVIEW: u64 = 2;
 /// It may return after this long without such a comparison. Each relapse doubles the time.
 const QUIET: Backoff = Backoff::new(10_000, 320_000);
 const RELAPSE_MS_MAX: u64 = 120_000;
@@ -175,8 +175,8 @@ mod tests {
     fn beside_slow_peers_a_difference_must_last_longer() {
         let stalls = [vec![2_400; 6], vec![80; 4]].concat();
         assert!(!run(stalls.repeat(5), 80, 0).contains(&true));
-        let lasting = run([2_400; 13], 80, 0);
-        assert_eq!(lasting.iter().position(|it| *it), Some(12));
+        let lasting = run([2_400; 17], 40, 0);
+        assert_eq!(lasting.iter().position(|it| *it), Some(16));
     }
 
     #[test]
