@@ -100,6 +100,7 @@ def test_any_majority_may_migrate_first(late, tmp_path):
 def test_a_missing_broker_blocks_the_upgrade_until_it_is_removed(release, tmp_path):
     unpack(release, tmp_path)
     broker = tmp_path / "broker-1"
+    was_unclean = (broker / "boot.id").exists()
     with ReleaseCluster(current_programs(), tmp_path) as cluster:
         for member in [("controller", 1), ("controller", 2), ("controller", 3), ("broker", 1)]:
             cluster.start(*member)
@@ -107,10 +108,12 @@ def test_a_missing_broker_blocks_the_upgrade_until_it_is_removed(release, tmp_pa
         before = files(broker / "topics"), (broker / "metadata.image").read_bytes()
         refusal = cluster.run("controller", "configs", "set", "log.cleanup.policy=compact")
         assert "finish its upgrade first" in refusal.stderr
+        assert "this command needs 11" in cluster.run("controller", "mirror", "status").stderr
         wait_until(lambda: "stays fenced" in (tmp_path / "broker-1.log").read_text(), "the error in the log")
         assert not cluster.is_ready("broker", 1)
         cluster.stop("broker", 1)
         assert (files(broker / "topics"), (broker / "metadata.image").read_bytes()) == before
+        assert (broker / "boot.id").exists() == was_unclean
 
         cluster.start("broker", 1)
         if release == MIGRATED:

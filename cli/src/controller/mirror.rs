@@ -478,6 +478,6 @@ fn with_mirrors(
 ) -> Result<Answer> {
     on_runtime(async {
         let (form, client) = (form(ask.json), client(ask)?);
-        command(Mirrors::new(&client, form)).await
+        command(Mirrors::new(&client, form).await?).await
     })
 }

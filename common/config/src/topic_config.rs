@@ -19,7 +19,7 @@ use crate::kafka_settings;
 use crate::throttled_replicas::ThrottledReplicas;
 
 use compaction::includes;
-pub use compaction::{CompactionConfig, check_compaction_lags, enables_compaction};
+pub use compaction::{CompactionConfig, check_compaction_lags};
 pub use tiering::{
     REMOTE_COPY_BYTES_PER_SECOND, REMOTE_FETCH_BYTES_PER_SECOND, REMOTE_STORAGE_ENABLE,
     TieringConfig, check_tiering, check_tiering_defaults, enables_tiering,

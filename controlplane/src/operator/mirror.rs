@@ -9,6 +9,7 @@ use control_api::calls::{ChangeMirror, DescribeMirrors, ImportOffsets, ReverseTo
 use control_api::client::{ClientError, ControlClient};
 use control_api::handover::Reversal;
 use control_api::ids::TopicId;
+use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::mirror::{
     ImportedOffsets, MirrorChange, MirrorDefinition, MirrorState, MirrorStatus, MirroredTopicStatus,
@@ -29,8 +30,15 @@ pub struct Mirrors<'a> {
 }
 
 impl<'a> Mirrors<'a> {
-    pub fn new(client: &'a ControlClient, form: Form) -> Self {
-        Mirrors { client, form }
+    /// Fails at a level whose commands would ignore a part of what is asked.
+    pub async fn new(client: &'a ControlClient, form: Form) -> Result<Self> {
+        let level = metadata(client).await?.feature_level;
+        ensure!(
+            level >= Level::SERVING_MIN,
+            "the cluster is at feature level {level}, and this command needs {}; see `millrace status`",
+            Level::SERVING_MIN
+        );
+        Ok(Mirrors { client, form })
     }
 
     /// The copies stay. A filter only decides which topics are added. A source that the brokers

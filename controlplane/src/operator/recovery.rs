@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 pub(super) type Recoveries = BTreeMap<(TopicId, u32), PartitionRecovery>;
 
-/// `None`  if the active controller does not respond.
+/// `None` if the active controller does not respond.
 pub(super) async fn describe(client: &ControlClient) -> Option<Recoveries> {
     let described = client.call(DescribeRecovery, TIME_MAX).await.ok()?;
     let entries = described

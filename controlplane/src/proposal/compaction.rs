@@ -1,4 +1,4 @@
-//! Checks on compaction settings that need  a resource's other configs.
+//! Checks on compaction settings that need a resource's other configs.
 
 use config_tables::topic_config::check_compaction_lags;
 use control_api::message::{ConfigChange, ConfigOperation, ControlError};

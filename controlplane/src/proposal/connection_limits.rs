@@ -1,4 +1,4 @@
-//! Checks on connection limits that need  a broker's other configs.
+//! Checks on connection limits that need a broker's other configs.
 
 use config_tables::connection_limits::{
     MAX_CONNECTIONS_PER_IP, MAX_CONNECTIONS_PER_IP_OVERRIDES, parse_overrides, split_listener_key,

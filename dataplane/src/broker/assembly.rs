@@ -174,6 +174,7 @@ impl<I: Io> Assembly<I> {
                 endpoints,
                 refuses_acls,
                 unflushed_topics: Vec::new(),
+                follows_clean_stop: false,
                 stored,
                 shards: peers,
                 inbox: from_shards,

@@ -28,7 +28,7 @@ use self::http::Pages;
 use crate::broker::config::BrokerConfig;
 use crate::broker::data_directory::DataDirectory;
 use crate::broker::kept_tails::{KeptTails, ListedTail};
-use crate::control::disk_file::{DISK_FILE, boot_of_host, format_disk, open_disk};
+use crate::control::disk_file::{BOOT_FILE, DISK_FILE, boot_of_host, format_disk, open_disk};
 use crate::control::stray_report::StrayReporter;
 use crate::control::{Controllers, Link, LinkError, LinkMetrics, TokioDoor, load_image};
 use crate::io::objects::client::{StoreClient, StoreThreads, UploadOptions};
@@ -112,6 +112,7 @@ pub fn run_with(mut config: BrokerConfig, uploads: &UploadOptions) -> anyhow::Re
     if let Some(directory) = config.external_journal_dir() {
         check::journal_directory(directory, &config.data)?;
     }
+    let follows_clean_stop = matches!(config.data.join(BOOT_FILE).try_exists(), Ok(false));
     let open = || open_disk(&config.data, &boot, draw_id).with_context(unusable);
     let disk = reserve::retrying(&config.data, open)?;
     if disk.lost_power {
@@ -154,6 +155,7 @@ pub fn run_with(mut config: BrokerConfig, uploads: &UploadOptions) -> anyhow::Re
     for shard in &mut shards {
         shard.synced_segments = synced_segments.clone();
     }
+    link.follows_clean_stop = follows_clean_stop;
     if disk.lost_power {
         link.unflushed_topics = unflushed_topics(&config.data).with_context(unusable)?;
     }

@@ -74,6 +74,8 @@ pub struct LinkParts<I: Io> {
     pub refuses_acls: bool,
     /// The previous process has lost the records of these topics that it had not flushed.
     pub unflushed_topics: Vec<TopicId>,
+    /// The previous process flushed everything before it ended.
+    pub follows_clean_stop: bool,
     /// The image that was on disk at the start.
     pub stored: MetadataImage,
     pub shards: Vec<Sender<Message<I>>>,
@@ -96,6 +98,7 @@ pub struct Link<D: Door> {
     has_found_acls: Cell<bool>,
     /// Empty once it is reported.
     unflushed_topics: RefCell<Vec<TopicId>>,
+    follows_clean_stop: bool,
     /// The index of the previous process's metadata.
     previous_index: u64,
     machine: RefCell<Machine>,
@@ -143,6 +146,7 @@ impl<D: Door> Link<D> {
             refuses_acls: parts.refuses_acls,
             has_found_acls: Cell::new(false),
             unflushed_topics: RefCell::new(parts.unflushed_topics),
+            follows_clean_stop: parts.follows_clean_stop,
             previous_index,
             machine: RefCell::new(machine),
             checkpointer,
@@ -203,7 +207,7 @@ impl<D: Door> Link<D> {
                 let patience = self.door.sleep_ms(LAST_REPORT_MS_MAX);
                 select::first(self.checkpointer.report(&self.door), patience).await;
                 // Logs that were never opened may still have unflushed records of the last process.
-                if self.closed_clean.get() && has_published {
+                if self.closed_clean.get() && (has_published || self.follows_clean_stop) {
                     self.mark_disk(false).await;
                 }
                 if self.has_found_acls.get() {

@@ -154,6 +154,7 @@ fn start_link(
         let parts = LinkParts {
             refuses_acls: false,
             unflushed_topics: Vec::new(),
+            follows_clean_stop: false,
             registration: BrokerRegistration {
                 id: BrokerId(1),
                 incarnation: Incarnation([1; 16]),

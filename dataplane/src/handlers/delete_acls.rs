@@ -85,7 +85,7 @@ async fn delete<I: Io>(
         planned.push(parse_filter(&filter));
         pace.step().await;
     }
-    let filters = security_admin::valid_items(&planned).await?;
+    let filters = security_admin::valid_items(services, &planned).await?;
     let before = services.image();
     let responses = ask_controllers(services, &context.access, filters).await?;
     let mut results = admin::merge(security_admin::verdicts(&planned), responses);

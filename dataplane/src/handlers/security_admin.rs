@@ -2,6 +2,7 @@
 
 use super::admin::{self, Refusal};
 use super::audit;
+use super::staleness::Staleness;
 use crate::io::Io;
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::access::Access;
@@ -48,9 +49,11 @@ pub(super) fn outcome_at<T>(results: &Results<T>, index: usize) -> (i16, Option<
 }
 
 /// Copies the valid items for a controller request, unless the controllers could not decode it.
-pub(super) async fn valid_items<T: Item>(
+pub(super) async fn valid_items<I: Io, T: Item>(
+    services: &Services<I>,
     planned: &[Result<T, Refusal>],
 ) -> Result<Vec<T>, Refusal> {
+    Staleness::of(services).check_admin()?;
     let (mut items, mut bytes, mut pace) = (Vec::new(), ITEM_OVERHEAD_BYTES, Pace::default());
     for item in planned.iter().flatten() {
         bytes += item.bytes() + ITEM_OVERHEAD_BYTES;
@@ -95,7 +98,7 @@ pub(super) async fn submit<I: Io, T: Item, C: Call<Reply = calls::Results>>(
     planned: &[Result<T, Refusal>],
     request: impl FnOnce(Vec<T>) -> C,
 ) -> Results<()> {
-    let items = valid_items(planned).await?;
+    let items = valid_items(services, planned).await?;
     let responses = audit::call_batch(services, access, request(items)).await;
     Ok(admin::merge(verdicts(planned), responses))
 }

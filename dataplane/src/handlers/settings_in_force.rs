@@ -47,7 +47,7 @@ pub fn built_in(request_bytes_max: usize) -> BTreeMap<String, String> {
     BTreeMap::from(built_in.map(|(name, value)| (name.to_owned(), value)))
 }
 
-/// The controllers' settings are missing  while no controller answers.
+/// The controllers' settings are missing while no controller answers.
 pub(super) async fn collect<I: Io>(shard: &Shard<I>) -> BTreeMap<String, String> {
     let mut values = built_in(shard.budgets.frame);
     if shard.partitions.remote.store.is_configured() {

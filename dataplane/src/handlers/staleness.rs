@@ -5,7 +5,6 @@
 
 use super::admin::Refusal;
 use crate::io::Io;
-
 use crate::shard::services::Services;
 use wire::{ApiKey, ErrorCode};
 

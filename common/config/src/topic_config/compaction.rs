@@ -34,11 +34,6 @@ impl CompactionConfig {
     }
 }
 
-/// Whether setting or appending `value` to the topic or broker key `name` turns compaction on.
-pub fn enables_compaction(name: &str, value: &str) -> bool {
-    matches!(name, "cleanup.policy" | "log.cleanup.policy") && includes(value, "compact")
-}
-
 /// Rejects a topic's own minimum compaction lag above its own maximum. As in Kafka, broker defaults play no part. `Err` is Kafka's message.
 pub fn check_compaction_lags(overrides: &BTreeMap<String, String>) -> Result<(), String> {
     let values = Values {

@@ -133,8 +133,8 @@ impl LogShared {
         self.synced_segments.replace(synced);
     }
 
-    /// The logs that use the
-    /// journal then keep about `uncheckpointed_bytes_max` or less after their recovery points.
+    /// The logs that use the journal then keep about `uncheckpointed_bytes_max` or less after
+    /// their recovery points.
     pub fn allow_interim_checkpoints(&self, uncheckpointed_bytes_max: u64) {
         (self.uncheckpointed_bytes_max).set(Some(uncheckpointed_bytes_max));
     }
