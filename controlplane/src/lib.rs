@@ -11,6 +11,7 @@ mod balance;
 mod clock;
 mod clock_tracker;
 pub mod command;
+mod compat;
 pub mod config;
 #[cfg(test)]
 mod crash_tests;
@@ -28,7 +29,6 @@ mod http;
 mod identity;
 mod inspection;
 mod lags;
-mod legacy;
 mod levels;
 pub mod limits;
 pub mod member;

@@ -13,9 +13,9 @@ use crate::meta::MetaState;
 use crate::offsets::OffsetsState;
 use crate::raft::offline::StoppedGroup;
 use anyhow::{Context, bail, ensure};
+use control_api::compat::unversioned::decode_any_image;
 use control_api::ids::Position;
 use control_api::image::MetadataImage;
-use control_api::legacy::decode_any_image;
 use std::fs;
 use std::path::{Path, PathBuf};
 

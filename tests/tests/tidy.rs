@@ -160,9 +160,14 @@ fn only_codecs_and_apply_know_the_old_forms() {
         "controlplane/api/src/message.rs",
         "controlplane/api/src/stored_image.rs",
         "controlplane/src/command.rs",
+        "controlplane/src/data/migration.rs",
         "controlplane/src/golden_tests",
         "controlplane/src/meta/",
         "controlplane/src/offsets/",
+        "controlplane/src/raft/machine",
+        "controlplane/src/raft/migration.rs",
+        "controlplane/src/restore.rs",
+        "dataplane/src/control/image_file.rs",
         "dataplane/src/messages/",
     ];
     let mut faults = Vec::new();

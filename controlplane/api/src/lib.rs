@@ -25,7 +25,6 @@ pub mod in_place;
 pub mod inspection;
 pub mod isolation;
 pub mod latency;
-pub mod legacy;
 pub mod level;
 pub mod map;
 pub mod message;

@@ -9,7 +9,7 @@
 //! migration starts over. After step 2, the next start finishes step 3. The old files are never deleted.
 
 use super::{GROUPS, IDENTITY_FILE, IDENTITY_FORMAT, NEW_IDENTITY_FILE, sync, write_new_identity};
-use crate::legacy::format;
+use crate::compat::format;
 use crate::meta::MetaState;
 use crate::offsets::OffsetsState;
 use crate::raft::migration::{MIGRATED_DISK, convert};

@@ -1,11 +1,10 @@
-//! Elections below feature level 10, which a rolling upgrade still runs. `recovery` replaces them.
+//! Elections below feature level 10, by which old Raft entries replay. `recovery` replaces them.
 //!
 //! ```text
 //!  ISR       its members that are available; if there are none, those that are live; if there are none, unchanged
 //!  leader    the current one, if it is a live member; else the first available member; else the first available eligible replica;
 //!            else the replica whose log contains all others; else, in an unclean election, the one with the newest records
 //! ```
-//! These rules trust a restarted replica. Brokers correct that with a roll call and a hand-over (`docs/internals/replication.md`).
 
 use super::Change;
 use super::availability::{is_available, is_live, may_lead};

@@ -2,13 +2,13 @@
 
 use super::machine::Machine;
 use crate::command::{MetaCommand, OffsetsCommand};
-use crate::legacy::Replay;
+use crate::compat::Replay;
 use crate::meta::{Elections, MetaState};
 use crate::offsets::{OffsetsImage, OffsetsState};
 use control_api::codec::{self, CodecError};
+use control_api::compat::unversioned::is_legacy;
 use control_api::ids::Position;
 use control_api::image::MetadataEvent;
-use control_api::legacy::is_legacy;
 use control_api::level::Level;
 use control_api::message::Response;
 

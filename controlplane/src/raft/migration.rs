@@ -15,12 +15,12 @@ use super::types::{
     Entry, EntryPayload, LogId, Membership, Proposal, SnapshotMeta, StoredMembership, Vote,
 };
 use super::wire::{WireLogId, WireVote};
-use crate::legacy::{NO_OP, Replay, format};
+use crate::compat::{NO_OP, Replay, format};
 use crate::member::{NODE_MAX, disk_text, member};
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
+use control_api::compat::unversioned::decode;
 use control_api::ids::Position;
-use control_api::legacy::decode;
 use openraft::BasicNode;
 use raft_log::RaftLog;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,8 @@
 //! The last metadata image, kept on disk so that a broker can start and serve while the quorum is away.
 
 use control_api::codec::{CodecError, Format};
+use control_api::compat::unversioned::decode_any_image;
 use control_api::image::MetadataImage;
-use control_api::legacy::decode_any_image;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};

@@ -94,7 +94,7 @@ const FLOORS: [Floors; 7] = [
             "operator",
             "balance",
             "raft",
-            "legacy",
+            "compat",
             "proposal",
             "relay",
             "sessions",

@@ -13,6 +13,7 @@ pub(crate) mod mirrored_topic;
 pub mod owners;
 pub mod reversal;
 pub mod share;
+pub mod unversioned;
 
 use crate::message::{Request, Response};
 

@@ -12,10 +12,10 @@ mod meta;
 mod offsets;
 
 use control_api::codec::{CodecError, Decode};
+use control_api::compat::unversioned::decode;
+use control_api::compat::unversioned::format::VERSION;
 use control_api::ids::Position;
 use control_api::image::MetadataEvent;
-use control_api::legacy::decode;
-use control_api::legacy::format::VERSION;
 
 /// Replaces a leader's blank entry, so that it too can be recognized as an entry of that release.
 pub(crate) const NO_OP: &[u8] = &[VERSION];

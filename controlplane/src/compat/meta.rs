@@ -8,13 +8,13 @@ use super::format::{
 };
 use super::{Replay, command, configs};
 use control_api::codec::CodecError;
+use control_api::compat::unversioned::decode;
+use control_api::compat::unversioned::format::{Broker, Partition, Topic, Uuid};
 use control_api::ids::{BrokerId, Position, TopicId};
 use control_api::image::{
     BrokerRecord, COORDINATOR_SHARDS, CoordinatorRecord, MetadataEvent, MetadataImage,
     PartitionRecord,
 };
-use control_api::legacy::decode;
-use control_api::legacy::format::{Broker, Partition, Topic, Uuid};
 use control_api::level::Level;
 use std::collections::BTreeMap;
 

@@ -8,7 +8,7 @@
 //! ```
 //! Integers are little-endian.
 
-use control_api::legacy::format::{Configs, Image, Uuid};
+use control_api::compat::unversioned::format::{Configs, Image, Uuid};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -1,7 +1,7 @@
 //! The config keys and values that release 475ee4b accepted. It ignored a logged change with any other.
 
 use super::format::{ConfigChange, ConfigOperation, ConfigResource};
-use control_api::legacy::format::Configs;
+use control_api::compat::unversioned::format::Configs;
 
 const VALUE_BYTES_MAX: usize = 32;
 const INT: i64 = i32::MAX as i64;

@@ -4,9 +4,9 @@ use super::{Replay, command, format};
 use crate::command::{Commit, GroupClaim, OffsetsCommand};
 use crate::offsets::OffsetsState;
 use control_api::codec::CodecError;
+use control_api::compat::unversioned::decode;
 use control_api::ids::{Position, TopicId};
 use control_api::image::MetadataEvent;
-use control_api::legacy::decode;
 use control_api::message::OffsetSelection;
 
 impl Replay for OffsetsState {
