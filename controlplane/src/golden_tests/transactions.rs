@@ -150,10 +150,14 @@ pub(super) fn responses() -> Vec<Response> {
     let summary = TransactionSummary {
         // An estimate, which may change without a change of the format.
         bytes: 700,
-        ..state.transaction_summary()
+        ..state.transaction_store().summary()
     };
     vec![
-        Response::Transactions(state.transaction_page(&[coordinator_shard(NAME)], None, 1)),
+        Response::Transactions(
+            state
+                .transaction_store()
+                .page(&[coordinator_shard(NAME)], None, 1),
+        ),
         Response::Resolutions(resolutions),
         Response::ResolutionsWithOwners(ResolutionsWithOwners {
             resolutions: vec![Resolution::Unknown, Resolution::Open],

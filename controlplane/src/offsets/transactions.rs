@@ -19,7 +19,6 @@ use control_api::transactions::record::{
 };
 use control_api::transactions::{
     PARTITIONS_MAX, PartitionId, ReservationOwner, Resolution, ResolutionsWithOwners,
-    TransactionPage, TransactionSummary,
 };
 
 /// Of the transactional ids in one response. A leader asks again about the rest.
@@ -29,16 +28,6 @@ impl OffsetsState {
     /// All records but those of packed ids, in the order of their ids.
     pub fn transactions(&self) -> impl Iterator<Item = &TransactionRecord> {
         self.transactions.records.values()
-    }
-
-    /// The records of these coordinator shards after `after`. The page ends once it holds `page_bytes`.
-    pub fn transaction_page(
-        &self,
-        shards: &[u32],
-        after: Option<&str>,
-        page_bytes: usize,
-    ) -> TransactionPage {
-        self.transactions.page(shards, after, page_bytes)
     }
 
     /// One result for each pair of a producer id and a partition.
@@ -72,10 +61,6 @@ impl OffsetsState {
             resolutions,
             owners,
         }
-    }
-
-    pub fn transaction_summary(&self) -> TransactionSummary {
-        self.transactions.summary()
     }
 
     pub(crate) fn transaction_store(&self) -> TransactionStore {

@@ -270,7 +270,7 @@ fn repeated_and_delayed_changes_have_no_effect() {
     let deposed = cluster.command("t", decide(Ending::Aborted, PRODUCER));
     cluster.claim(2);
     assert_eq!(cluster.apply(&deposed), FENCED);
-    let summary = cluster.state.transaction_summary();
+    let summary = cluster.state.transaction_store().summary();
     assert_eq!((summary.ids, summary.open, summary.unfinished), (1, 1, 1));
     assert_eq!(summary.oldest_open, Some((1_004, "t".to_owned())));
     assert_eq!(summary.oldest_unfinished, Some((1_002, "t".to_owned())));
@@ -357,7 +357,7 @@ fn pages_hold_each_record_of_the_shards_once() {
     let mut loaded: Vec<TransactionRecord> = Vec::new();
     loop {
         let after = loaded.last().map(|record| record.id.as_str());
-        let page = cluster.state.transaction_page(&shards, after, 600);
+        let page = cluster.state.transaction_store().page(&shards, after, 600);
         assert!((1..=3).contains(&page.records.len()));
         loaded.extend(page.records);
         if page.is_last {
