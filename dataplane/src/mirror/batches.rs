@@ -4,7 +4,7 @@
 use super::epoch::SourceEpoch;
 use crate::log::limits::BATCH_BYTES_MAX;
 use crate::log::record_stream::RecordStream;
-use crate::log::{filler_with_sequence, with_payload};
+use crate::log::with_payload;
 use control_api::mirror::StopReason;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -159,16 +159,6 @@ pub(super) fn copy_of<'a>(fetched: &Fetched<'a>, leader_epoch: i32) -> Batch<'a>
         header,
         ..fetched.batch
     }
-}
-
-/// A filler for as many of the offsets as one can hold.
-pub(super) fn first_filler(
-    offsets: Range<i64>,
-    leader_epoch: i32,
-    source_epoch: SourceEpoch,
-) -> BatchHeader {
-    let end = offsets.end.min(offsets.start + i64::from(i32::MAX));
-    filler_with_sequence(offsets.start..end, leader_epoch, source_epoch.encode())
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use super::source::Source;
 use crate::io::{Instant, Io};
 use crate::log::{AppendError, Appended, Bound, Level, Offset};
 use crate::partition::Partition;
+use crate::partition::copier::{Attempt, Copier};
 use crate::partition::placement::routes::{PartitionKey, TopicRoute};
 use crate::task::pace::Pace;
 use crate::task::select;
@@ -19,7 +20,7 @@ use std::cell::Cell;
 use std::ops::Range;
 use std::rc::Rc;
 use wire::messages::fetch::{FetchPartition, PartitionData};
-use wire::{BATCH_HEADER_BYTES, Batch, BatchHeader, ErrorCode, Records};
+use wire::{BATCH_HEADER_BYTES, Batch, BatchError, BatchHeader, ErrorCode};
 
 /// The source's topic id and the partition number.
 pub(super) type SourceKey = (TopicId, i32);
@@ -419,51 +420,58 @@ impl<I: Io> Cursor<I> {
     }
 
     async fn fill(&self, to: i64, source_epoch: SourceEpoch) -> Result<(), Setback> {
-        while let Some(from) = self.end.get().filter(|it| *it < to) {
-            let bytes = batches::first_filler(from..to, self.leader_epoch, source_epoch).to_bytes();
-            let filler = Batch::first(&Records::from_slice(&bytes));
-            self.append(&filler.map_err(|_| Setback::Fault(StopReason::InvalidBatch))?)
-                .await?;
-        }
-        Ok(())
+        let Some(from) = self.end.get().filter(|it| *it < to) else {
+            return Ok(());
+        };
+        let (_, partition) = self.writable()?;
+        let copier = Copier::new(&partition, |batch: &Batch<'_>| {
+            self.try_append(&partition, batch)
+        });
+        self.in_time(copier.fill(from..to, self.leader_epoch, source_epoch.encode()))
+            .await
     }
 
-    /// The log refuses a batch that does not begin at its end.
     async fn append(&self, batch: &Batch<'_>) -> Result<(), Setback> {
+        let (_, partition) = self.writable()?;
+        let copier = Copier::new(&partition, |batch: &Batch<'_>| {
+            self.try_append(&partition, batch)
+        });
+        self.in_time(copier.append(batch)).await
+    }
+
+    async fn in_time(
+        &self,
+        append: impl Future<Output = Result<(), Setback>>,
+    ) -> Result<(), Setback> {
         let io = &self.source.shard.io;
-        let mut deadline = None;
-        loop {
-            let (route, partition) = self.writable()?;
-            let appended = match partition.append_mirrored(batch) {
-                Ok(appended) => appended,
-                Err(AppendError::Busy) => {
-                    let deadline = *deadline.get_or_insert_with(|| io.now().after_ms(ROOM_MS_MAX));
-                    select::until(io, deadline, partition.room(batch.bytes.len()))
-                        .await
-                        .ok_or(Setback::Transient)?;
-                    continue;
-                }
-                Err(_) => return Err(Setback::Transient),
-            };
-            self.end.set(Some(appended.next_offset.0));
-            self.source_epoch
-                .set(SourceEpoch::decode(batch.header.base_sequence));
-            self.unacknowledged.set(
-                partition
-                    .acks()
-                    .level_for(-1, &appended)
-                    .map(|level| (appended, level)),
-            );
-            route.metrics.bytes_in.inc_by(batch.bytes.len() as u64);
-            route
-                .metrics
-                .messages_in
-                .inc_by(batch.header.records_count.unsigned_abs().into());
-            self.source
-                .metrics()
-                .copied_bytes
-                .inc_by(batch.bytes.len() as u64);
-            return Ok(());
-        }
+        let appended = select::until(io, io.now().after_ms(ROOM_MS_MAX), append).await;
+        appended.ok_or(Setback::Transient)?
+    }
+
+    fn try_append(&self, partition: &Partition<I>, batch: &Batch<'_>) -> Result<Attempt, Setback> {
+        let (route, _) = self.writable()?;
+        let appended = match partition.append_mirrored(batch) {
+            Ok(appended) => appended,
+            Err(AppendError::Busy) => return Ok(Attempt::NoRoom),
+            Err(_) => return Err(Setback::Transient),
+        };
+        self.end.set(Some(appended.next_offset.0));
+        self.source_epoch
+            .set(SourceEpoch::decode(batch.header.base_sequence));
+        let level = partition.acks().level_for(-1, &appended);
+        self.unacknowledged
+            .set(level.map(|level| (appended, level)));
+        let bytes = batch.bytes.len() as u64;
+        let records = batch.header.records_count.unsigned_abs();
+        route.metrics.bytes_in.inc_by(bytes);
+        route.metrics.messages_in.inc_by(records.into());
+        self.source.metrics().copied_bytes.inc_by(bytes);
+        Ok(Attempt::Appended)
+    }
+}
+
+impl From<BatchError> for Setback {
+    fn from(_: BatchError) -> Setback {
+        Setback::Fault(StopReason::InvalidBatch)
     }
 }

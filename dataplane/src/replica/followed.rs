@@ -3,15 +3,16 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use wire::{Batch, Records};
+use wire::{Batch, BatchError, Records};
 
-use super::follower::{Following, Standing};
+use super::fencing::{Following, Standing};
 use super::invariants;
 use super::protocol::Refusal;
 use super::repair::Repair;
 use crate::io::Io;
-use crate::log::{Acknowledgement, AppendError, LogError, Offset, trim_filler};
+use crate::log::{Acknowledgement, AppendError, LogError, Offset};
 use crate::partition::Partition;
+use crate::partition::copier::{Attempt, Copier};
 use crate::partition::leader::stream_updates::Subscription;
 use crate::partition::leader::watermark::Stored;
 use crate::partition::placement::routes::PartitionKey;
@@ -123,7 +124,7 @@ impl<I: Io> Followed<I> {
         let mut pace = Pace::default();
         for batch in records.batches() {
             pace.step().await;
-            let batch = batch.map_err(|_| Refusal::Failed)?;
+            let batch = batch?;
             batch.check_crc().map_err(|_| Refusal::Failed)?;
             let (log_start, header) = (self.partition.log_start(), &batch.header);
             if header.records_count <= header.last_offset_delta {
@@ -135,7 +136,7 @@ impl<I: Io> Followed<I> {
             match holds_start && self.partition.log_end() == log_start {
                 true => Box::pin(self.append_first(&batch, log_start)).await?,
                 false if header.records_count == 0 => Box::pin(self.append_rest(&batch)).await?,
-                false => self.append_batch(&batch).await?,
+                false => self.copier().append(&batch).await?,
             }
         }
         Ok(())
@@ -159,48 +160,45 @@ impl<I: Io> Followed<I> {
                 .begin_with_producers(base, producers)
                 .await,
         )?;
-        self.append_batch(batch).await?;
+        self.copier().append(batch).await?;
         self.done(self.partition.follower().follow_deletion(log_start).await)?;
         self.is_silent.set(false);
         self.subscription.tell();
         Ok(())
     }
 
-    /// The leader may have compacted the offsets around this log's end into one filler.
     async fn append_rest(&self, batch: &Batch<'_>) -> Result<(), Refusal> {
-        let Some(rest) = trim_filler(&batch.header, self.partition.log_end().0) else {
-            return self.append_batch(batch).await;
-        };
-        tracing::debug!(partition = %self.partition.identity(), "trimmed a filler");
-        let rest = Batch::first(&Records::from_slice(&rest)).map_err(|_| Refusal::Failed)?;
-        self.append_batch(&rest).await
+        let copier = self.copier();
+        if !copier.append_rest_of_filler(&batch.header).await? {
+            copier.append(batch).await?;
+        }
+        Ok(())
     }
 
-    async fn append_batch(&self, batch: &Batch<'_>) -> Result<(), Refusal> {
-        loop {
-            self.check_append()?;
-            // An earlier stream's frames may have been taken after this one was opened.
-            if self.partition.follower().has(batch) {
-                return Ok(());
+    fn copier(&self) -> Copier<'_, I, impl Fn(&Batch<'_>) -> Result<Attempt, Refusal>> {
+        Copier::new(&self.partition, |batch: &Batch<'_>| self.try_append(batch))
+    }
+
+    fn try_append(&self, batch: &Batch<'_>) -> Result<Attempt, Refusal> {
+        self.check_append()?;
+        let follower = self.partition.follower();
+        // An earlier stream's frames may have been taken after this one was opened.
+        if follower.has(batch) {
+            return Ok(Attempt::Appended);
+        }
+        match follower.append_as_follower(batch, Acknowledgement::AfterFlush) {
+            Ok(appended) => {
+                invariants::appended(&self.partition, &appended);
+                Ok(Attempt::Appended)
             }
-            match self
-                .partition
-                .follower()
-                .append_as_follower(batch, Acknowledgement::AfterFlush)
-            {
-                Ok(appended) => {
-                    invariants::appended(&self.partition, &appended);
-                    return Ok(());
-                }
-                Err(AppendError::Busy) => Box::pin(self.partition.room(batch.bytes.len())).await,
-                // The broker is stopping, or the replica is leaving it.
-                Err(AppendError::Closed) => return Err(Refusal::NotYet),
-                // The log has said so once, and the shard reports it.
-                Err(AppendError::Stalled) => return Err(Refusal::Failed),
-                Err(error) => {
-                    tracing::warn!(partition = %self.partition.identity(), %error, "cannot append a batch from the leader");
-                    return Err(Refusal::Failed);
-                }
+            Err(AppendError::Busy) => Ok(Attempt::NoRoom),
+            // The broker is stopping, or the replica is leaving it.
+            Err(AppendError::Closed) => Err(Refusal::NotYet),
+            // The log has said so once, and the shard reports it.
+            Err(AppendError::Stalled) => Err(Refusal::Failed),
+            Err(error) => {
+                tracing::warn!(partition = %self.partition.identity(), %error, "cannot append a batch from the leader");
+                Err(Refusal::Failed)
             }
         }
     }
@@ -225,6 +223,12 @@ impl<I: Io> Followed<I> {
         }
         self.following.set(following);
         news
+    }
+}
+
+impl From<BatchError> for Refusal {
+    fn from(_: BatchError) -> Refusal {
+        Refusal::Failed
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! leader's shard                                                     follower's shard
-//!   leader.rs: what is next for a follower        protocol.rs          follower.rs: whose frames count
+//!   leader.rs: what is next for a follower        protocol.rs          fencing.rs: whose frames count
 //!   divergence.rs: where the logs depart    ---- frames over TCP --->    its log, as the leader's is
 //!   partition/leader/watermark.rs: what all have  <---- what is stored -----
 //! ```
@@ -21,8 +21,8 @@ mod connect;
 pub mod dial;
 pub mod divergence;
 pub mod failures;
+pub mod fencing;
 mod followed;
-pub mod follower;
 pub mod handshake;
 pub mod inbound;
 mod invariants;

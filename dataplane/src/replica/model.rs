@@ -8,7 +8,7 @@ use control_api::ids::{BrokerId, LeaderEpoch};
 use std::collections::VecDeque;
 
 use super::divergence::{self, History};
-use super::follower::{Following, Standing};
+use super::fencing::{Following, Standing};
 use super::leader::{self, Feed, Lags, Step};
 use super::protocol::Refusal;
 use crate::io::Instant;

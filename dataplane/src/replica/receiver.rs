@@ -12,8 +12,8 @@ use foldhash::HashMap;
 use smallvec::SmallVec;
 use wire::{Reader, Scratch};
 
+use super::fencing::Following;
 use super::followed::{Followed, standing};
-use super::follower::Following;
 use super::invariants;
 use super::link::Link;
 use super::protocol::{Frames, ProtocolError, Refusal, STORED_MAX, Slot, ToFollower, ToLeader};

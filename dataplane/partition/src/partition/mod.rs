@@ -7,6 +7,7 @@
 //! copied by [`follower`], and is served by [`reading`].
 
 pub mod admission;
+pub mod copier;
 mod errors;
 pub mod follower;
 mod identity;

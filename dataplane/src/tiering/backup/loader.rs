@@ -19,16 +19,17 @@ use control_api::share::PartitionId;
 use control_api::tiering::RemoteLog;
 use futures::{StreamExt, stream};
 use wire::marker::{self, TransactionMarker};
-use wire::{Batch, BatchHeader, Records, stamp_offset_and_epoch};
+use wire::{Batch, Records, stamp_offset_and_epoch};
 
 use super::lost::{is_lost, read_patiently};
 use super::monitor;
 use crate::io::objects::StoreError;
 use crate::io::{Io, Slice};
 use crate::log::remote::reader::RemoteReader;
-use crate::log::{Acknowledgement, AppendError, Offset, filler_with_sequence, trim_filler};
+use crate::log::{Acknowledgement, AppendError, Offset};
 use crate::messages::catalog::{BackupNames, Catalog, Piece};
 use crate::partition::Partition;
+use crate::partition::copier::{Attempt, Copier};
 use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
 use crate::shard::backup_port::backup_config;
@@ -382,14 +383,9 @@ impl<I: Io> Load<'_, I> {
             }
             self.reach(header.base_offset, header.partition_leader_epoch, start)
                 .await?;
-            let end = self.partition.log_end().0;
-            if header.base_offset == end {
-                self.append(&batch).await?;
-            } else if header.last_offset() >= end
-                && let Some(rest) = trim_filler(header, end)
-            {
-                self.append_bytes(&rest).await?;
-            } else {
+            if header.base_offset == self.partition.log_end().0 {
+                self.copier().append(&batch).await?;
+            } else if !self.copier().append_rest_of_filler(header).await? {
                 self.report_loss("abort markers took the offsets of the batch after a gap")
                     .await?;
             }
@@ -414,13 +410,9 @@ impl<I: Io> Load<'_, I> {
         if self.follows_loss.take() && partition.log_end().0 < offset {
             self.end_transactions(&[], epoch).await?;
         }
-        while partition.log_end().0 < offset {
-            let from = partition.log_end().0;
-            let end = offset.min(from + i64::from(i32::MAX));
-            let filler: BatchHeader = filler_with_sequence(from..end, epoch, -1);
-            self.append_bytes(&filler.to_bytes()).await?;
-        }
-        Ok(())
+        self.copier()
+            .fill(partition.log_end().0..offset, epoch, -1)
+            .await
     }
 
     /// Commits the open transactions of these producers, and aborts the others.
@@ -433,29 +425,22 @@ impl<I: Io> Load<'_, I> {
             let taken_ms = self.plan.catalog.cut.taken_ms;
             let mut bytes = marker::encode(open.producer_id, open.epoch, content, taken_ms);
             stamp_offset_and_epoch(&mut bytes, self.partition.log_end().0, leader_epoch);
-            self.append_bytes(&bytes).await?;
+            self.copier().append_encoded(&bytes).await?;
         }
         Ok(())
     }
 
-    async fn append_bytes(&self, bytes: &[u8]) -> Result<()> {
-        self.append(&Batch::first(&Records::from_slice(bytes))?)
-            .await
-    }
-
-    async fn append(&self, batch: &Batch<'_>) -> Result<()> {
-        loop {
+    fn copier(&self) -> Copier<'_, I, impl Fn(&Batch<'_>) -> Result<Attempt>> {
+        Copier::new(self.partition, |batch: &Batch<'_>| {
             if !self.is_elected() || self.shard.stopping.get() {
                 bail!("another replica was elected, or the broker is stopping");
             }
-            match self
-                .partition
-                .follower()
-                .append_as_follower(batch, Acknowledgement::AfterFlush)
-            {
-                Err(AppendError::Busy) => self.partition.room(batch.bytes.len()).await,
-                appended => return appended.map(drop).map_err(|error| anyhow!("{error}")),
+            let follower = self.partition.follower();
+            match follower.append_as_follower(batch, Acknowledgement::AfterFlush) {
+                Ok(_) => Ok(Attempt::Appended),
+                Err(AppendError::Busy) => Ok(Attempt::NoRoom),
+                Err(error) => bail!("{error}"),
             }
-        }
+        })
     }
 }

@@ -1,4 +1,4 @@
-//! Whose frames a follower takes, and what it tells of its log.
+//! Epoch fencing on a follower: it takes frames from, and reports to, only the current leader.
 //!
 //! A slot is for one leader epoch. The follower takes frames for it while its own metadata names that epoch, and says what it has stored only
 //! then: after another leader's epoch the same offsets may hold other records, and a deposed leader must not hear that its own are kept.
