@@ -1,4 +1,4 @@
-//! How much the logs of a shard answer before the disk has it, where memory survives the process.
+//! Limits the bytes that a shard acknowledges from shared memory before they are written to disk.
 //!
 //! ```text
 //!   | answered, unwritten: as much as is allowed | in line | in line |

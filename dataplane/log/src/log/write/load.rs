@@ -1,5 +1,5 @@
-//! How busy logs keep the disk of a shard: for what can wait, preparing segments and reading ahead, for how many writes of one log are
-//! worth having in flight, and for whose turn it is when all logs together have enough.
+//! Measures the load on a shard's disk and schedules its writes. It decides when background work
+//! runs, how many writes one log may have in flight, and which log writes next at the limit.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

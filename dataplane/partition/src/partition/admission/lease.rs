@@ -1,4 +1,4 @@
-//! Until when this process may take itself for registered, whatever happens to it meanwhile.
+//! The broker's lease: the time until which the controllers will not give its partitions away.
 //!
 //! The control link extends the lease; shards look at it before they append and again before they acknowledge. A process that was
 //! stopped, or whose machine slept, finds it run out, because time went on: another process may have its partitions by now. Until a

@@ -1,4 +1,4 @@
-//! Tells a stream which of its partitions have something new.
+//! Wakes the sender of a replication stream, and queues the partitions that have something to send.
 //!
 //! A partition is in the stream's queues once at most, and each has its turn, however much is new in the others. Those that somebody waits for
 //! come before the others, but for one turn in eight: many that catch up keep no producer waiting, and go on all the same.
