@@ -7,16 +7,15 @@
 //! each write and is reported afterwards, so the controllers recognize a data directory that was restored from an older copy.
 
 use super::door::{Door, Failure};
-use crate::log::gate::Gate;
 use crate::partition::placement::routes::ShardId;
 use crate::task::event::Event;
+use crate::task::lock::Lock;
 use control_api::calls::ReportDiskGeneration;
 use control_api::codec::{self, Format};
 use control_api::ids::RegisteredBroker;
 use control_api::level::Level;
 use control_api::replica_health::{DiskGeneration, ReplicaCheckpoint, StoredWatermark};
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
 
 pub const CHECKPOINT_FILE: &str = "replicas.checkpoint";
 
@@ -36,7 +35,7 @@ pub(super) struct Checkpointer {
     /// The registration under which the controllers have checked `found`. The generation must not rise before that.
     registration: Cell<Option<RegisteredBroker>>,
     changed: Event,
-    storing: Rc<Gate>,
+    storing: Lock,
 }
 
 impl Checkpointer {
@@ -59,7 +58,7 @@ impl Checkpointer {
             is_failing: Cell::new(false),
             registration: Cell::new(None),
             changed: Event::default(),
-            storing: Rc::default(),
+            storing: Lock::default(),
         }
     }
 
@@ -112,7 +111,7 @@ impl Checkpointer {
     }
 
     pub(super) async fn store<D: Door>(&self, door: &D) {
-        let _guard = self.storing.enter().await;
+        let _guard = self.storing.lock().await;
         if !self.is_dirty.replace(false) {
             return;
         }

@@ -7,7 +7,7 @@ use crate::io::{Instant, Io};
 use crate::limits::{LOGS_OPENED_AT_ONCE_MAX, return_ms};
 use crate::partition::admission::min_isr::MinIsr;
 use crate::partition::placement::routes::{Routes, TopicRoute};
-use crate::task::turns::{Turn, Turns};
+use crate::task::lock::{LocalSemaphore, Permit, semaphore};
 use control_api::ids::BrokerId;
 use std::cell::Cell;
 
@@ -17,9 +17,9 @@ const METADATA_MS_MAX: u64 = 250;
 const METADATA_LOOK_MS: u64 = 5;
 
 pub(super) struct OpeningTurns {
-    turns: Turns,
+    turns: LocalSemaphore,
     /// These apply instead until the broker is in service.
-    starting_turns: Turns,
+    starting_turns: LocalSemaphore,
     is_starting: Cell<bool>,
     /// Between the beginnings of two; 0 while somebody may wait.
     apart_nanos: Cell<u64>,
@@ -32,8 +32,8 @@ pub(super) struct OpeningTurns {
 impl OpeningTurns {
     pub(super) fn new(starting_at_once: usize) -> OpeningTurns {
         OpeningTurns {
-            turns: Turns::new(LOGS_OPENED_AT_ONCE_MAX),
-            starting_turns: Turns::new(starting_at_once),
+            turns: semaphore(LOGS_OPENED_AT_ONCE_MAX),
+            starting_turns: semaphore(starting_at_once),
             is_starting: Cell::new(false),
             apart_nanos: Cell::new(0),
             next: Cell::default(),
@@ -42,12 +42,12 @@ impl OpeningTurns {
         }
     }
 
-    pub(super) async fn take<I: Io>(&self, io: &I) -> Turn<'_> {
+    pub(super) async fn take<I: Io>(&self, io: &I) -> Permit<'_> {
         let turns = match self.is_starting.get() {
             true => &self.starting_turns,
             false => &self.turns,
         };
-        let turn = turns.take(io).await;
+        let turn = turns.acquire(1).await;
         while io.now() < self.paused_until.get() {
             io.sleep_until(io.now().after_ms(METADATA_LOOK_MS)).await;
         }

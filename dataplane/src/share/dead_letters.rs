@@ -7,13 +7,13 @@ use super::letter::{LetterBatch, Limits, Source};
 use super::partition::SharePartition;
 use super::store::Store;
 use crate::io::{Instant, Io};
-use crate::log::gate::Gate;
 use crate::partition::admission::checks::{Author, check_writable};
 use crate::partition::admission::validation::{batch_bytes_max, batch_fill_bytes};
 use crate::shard::reconcile::configs_of_broker;
 use crate::shard::{Shard, internal_client};
+use crate::task::lock::Lock;
+use crate::task::lock::{LocalSemaphore, semaphore};
 use crate::task::log_limit::LogLimit;
-use crate::task::turns::Turns;
 use config_tables::share_config::DeadLetterConfig;
 use config_tables::topic_config::broker_value;
 use control_api::calls::{CreateTopics, ReportFailure};
@@ -38,8 +38,8 @@ const ENABLE_KEY: &str = "errors.deadletterqueue.group.enable";
 
 pub(super) struct DeadLetterWriter<I: Io> {
     store: Rc<Store<I>>,
-    turns: Turns,
-    large_lock: Rc<Gate>,
+    turns: LocalSemaphore,
+    large_lock: Lock,
     size_warnings: LogLimit,
     drop_warnings: LogLimit,
     retry_warnings: LogLimit,
@@ -68,8 +68,8 @@ impl<I: Io> DeadLetterWriter<I> {
     pub(super) fn new(store: Rc<Store<I>>) -> Self {
         DeadLetterWriter {
             store,
-            turns: Turns::new(WRITES_AT_ONCE_MAX),
-            large_lock: Rc::default(),
+            turns: semaphore(WRITES_AT_ONCE_MAX),
+            large_lock: Lock::default(),
             size_warnings: LogLimit::default(),
             drop_warnings: LogLimit::default(),
             retry_warnings: LogLimit::default(),
@@ -104,7 +104,7 @@ impl<I: Io> DeadLetterWriter<I> {
 
     async fn write_some(&self, partition: &Rc<SharePartition<I>>) -> Result<(), Failure> {
         let (io, metrics) = (&partition.shard.io, partition.metrics());
-        let _turn = self.turns.take(io).await;
+        let _turn = self.turns.acquire(1).await;
         let mut letters = partition.window().dead_letters(LETTERS_PER_BATCH_MAX);
         let outcome = write(partition, &mut letters, &self.large_lock).await?;
         let count = letters
@@ -193,7 +193,7 @@ fn source_name<I: Io>(partition: &SharePartition<I>) -> String {
 async fn write<I: Io>(
     partition: &SharePartition<I>,
     letters: &mut Vec<DeadLetters>,
-    large_lock: &Rc<Gate>,
+    large_lock: &Lock,
 ) -> Result<Outcome, Failure> {
     let shard = &partition.shard;
     let resolve = || {
@@ -219,7 +219,7 @@ async fn write<I: Io>(
             key: partition.key,
         };
         let now_ms = shard.io.wall_clock_ms();
-        let mut batch = LetterBatch::new(source, now_ms, target.limits, large_lock.clone());
+        let mut batch = LetterBatch::new(source, now_ms, target.limits, large_lock);
         let end = match target.copies_records {
             true => batch.add_copies(&shard.partitions, letters).await?,
             false => batch.add_references(letters),

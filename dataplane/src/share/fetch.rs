@@ -22,7 +22,7 @@ pub(super) async fn acquire<I: Io>(
     holder: &Holder,
     limit: &FetchLimit,
 ) -> Result<Delivery, ErrorCode> {
-    let _turn = partition.reading.take(&partition.shard.io).await;
+    let _guard = partition.reading.lock().await;
     let (Ok(log), Phase::Ready) = (partition.log(), partition.phase()) else {
         return Ok(Delivery::empty(Progress::Blocked));
     };

@@ -1,7 +1,6 @@
 //! Builds a batch of dead letters in Kafka's format. A letter has no key and no value if its record is gone or too large for any batch.
 
 use crate::io::Io;
-use crate::log::gate::{Gate, Pass};
 use crate::log::limits::BATCH_BYTES_MAX;
 use crate::log::record_stream::RecordStream;
 use crate::partition::Isolation;
@@ -9,11 +8,11 @@ use crate::partition::admission::compressed_records::contiguous;
 use crate::partition::partitions::Partitions;
 use crate::partition::placement::routes::{PartitionKey, Readable};
 use crate::partition::reading::fetch::{self, PartitionRead, ReadLimit};
+use crate::task::lock::{Lock, LockGuard};
 use control_api::share::DeadLetterCause;
 use dataplane_partition::share::window::DeadLetters;
 use std::io;
 use std::iter::Peekable;
-use std::rc::Rc;
 use wire::{BATCH_HEADER_BYTES, Batch, BatchBuilder, ErrorCode, RecordIter, Records};
 
 const READ_BYTES: usize = 256 << 10;
@@ -48,8 +47,8 @@ pub(super) struct LetterBatch<'a> {
     limits: Limits,
     builder: BatchBuilder,
     /// Lets a shard hold only one record of over [`SMALL_BYTES_MAX`] at a time.
-    large_lock: Rc<Gate>,
-    large_guard: Option<Pass>,
+    large_lock: &'a Lock,
+    large_guard: Option<LockGuard<'a>>,
     /// Why the topic cannot take the first letter.
     pub(super) refusal: Option<&'static str>,
     /// Letters whose records are too large for any batch.
@@ -65,7 +64,7 @@ impl<'a> LetterBatch<'a> {
         source: Source<'a>,
         now_ms: i64,
         limits: Limits,
-        large_lock: Rc<Gate>,
+        large_lock: &'a Lock,
     ) -> Self {
         LetterBatch {
             source,
@@ -195,7 +194,7 @@ impl<'a> LetterBatch<'a> {
                 return Ok(self.refuse(TOO_LARGE));
             }
             if record_bytes > SMALL_BYTES_MAX && self.large_guard.is_none() {
-                self.large_guard = Some(self.large_lock.enter().await);
+                self.large_guard = Some(self.large_lock.lock().await);
             }
             let mut bytes = Vec::with_capacity(record_bytes);
             copier.consume(start, 0, |_| Ok(())).await?;

@@ -8,7 +8,7 @@ use crate::partition::placement::routes::PartitionKey;
 use crate::partition::reading::fetch_watch::Watches;
 use crate::shard::Shard;
 use crate::task::event::Event;
-use crate::task::turns::Turns;
+use crate::task::lock::Lock;
 use config_tables::share_config::ShareConfig;
 use control_api::share::DeliveryState;
 use control_api::share_delta::DeltaBase;
@@ -58,7 +58,7 @@ pub(super) struct SharePartition<I: Io> {
     pub(super) wakes_at: Cell<Instant>,
     pub(super) used_at: Cell<Instant>,
     /// One fetch at a time reads and acquires, so that they do not all read the same records.
-    pub(super) reading: Turns,
+    pub(super) reading: Lock,
     /// From the last read, to size the next one.
     pub(super) bytes_per_offset: Cell<usize>,
     pub(super) batch_bytes: Cell<usize>,
@@ -94,7 +94,7 @@ impl<I: Io> SharePartition<I> {
             wake: Event::default(),
             wakes_at: Cell::default(),
             used_at: Cell::new(shard.io.now()),
-            reading: Turns::new(1),
+            reading: Lock::default(),
             bytes_per_offset: Cell::new(0),
             batch_bytes: Cell::new(0),
             phase: Cell::new(Phase::Loading),

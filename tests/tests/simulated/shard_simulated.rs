@@ -21,6 +21,8 @@ mod hoarding;
 mod idle;
 #[path = "shard_simulated/kept.rs"]
 mod kept;
+#[path = "shard_simulated/line.rs"]
+mod line;
 #[path = "shard_simulated/lives.rs"]
 mod lives;
 #[path = "shard_simulated/many_partitions.rs"]
@@ -49,8 +51,6 @@ mod stages;
 mod stopping;
 #[path = "shard_simulated/together.rs"]
 mod together;
-#[path = "shard_simulated/turns.rs"]
-mod turns;
 #[path = "shard_simulated/twins.rs"]
 mod twins;
 #[path = "shard_simulated/two_stages.rs"]

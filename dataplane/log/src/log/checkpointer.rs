@@ -138,7 +138,7 @@ impl<I: Io> Checkpointer<I> {
         producers: &RefCell<Producers>,
     ) -> Result<(), LogError> {
         let state = &*self.state;
-        let _pass = state.file_lock.enter().await;
+        let _guard = state.file_lock.lock().await;
         // A truncation may have failed halfway.
         state.check_not_poisoned()?;
         let covered_bytes = self.uncovered_bytes();
@@ -219,7 +219,7 @@ impl<I: Io> Checkpointer<I> {
         clean: bool,
     ) -> Result<(), LogError> {
         let (state, io) = (&*self.state, &self.state.io);
-        let _pass = state.file_lock.enter().await;
+        let _guard = state.file_lock.lock().await;
         if state.is_deleted() {
             return Ok(());
         }

@@ -19,7 +19,7 @@ impl<I: Io> Log<I> {
         writer.quiesce().await;
         writer.leave_journal().await;
         // An interim checkpoint may be on its way, and must not arrive after the next log has opened the directory.
-        drop(state.file_lock.enter().await);
+        drop(state.file_lock.lock().await);
         flushed?;
         state.check_not_poisoned()?;
         let active = state.segments.active();
@@ -47,7 +47,7 @@ impl<I: Io> Log<I> {
         assert_eq!(self.synced(), self.log_end(), "memory holds no only copy");
         let state = &*self.0.state;
         let closed = self.close().await;
-        let _guard = state.file_lock.enter().await;
+        let _guard = state.file_lock.lock().await;
         state.lifecycle.set(Lifecycle::Deleted);
         self.0.writer.forget_tail();
         self.0.writer.forget_segments();
@@ -70,9 +70,9 @@ impl<I: Io> Log<I> {
         state.close();
         self.truncation().cut_has_ended().await;
         self.cleaner().cleaner_has_stopped().await;
-        let _permit = state.shared.deletions.take(&state.io).await;
+        let _permit = state.shared.deletions.acquire(1).await;
         writer.quiesce().await;
-        let _pass = state.file_lock.enter().await;
+        let _guard = state.file_lock.lock().await;
         state.lifecycle.set(Lifecycle::Deleted);
         writer.forget_segments();
         writer.leave_journal().await;

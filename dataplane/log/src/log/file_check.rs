@@ -13,7 +13,7 @@ impl<I: Io> Log<I> {
     pub async fn check_files(&self) {
         let state = &self.0.state;
         // Truncation and deletion hold it while they remove files.
-        let _guard = state.file_lock.enter().await;
+        let _guard = state.file_lock.lock().await;
         let is_open = || state.may_append().is_ok();
         if is_open() && self.has_lost_files().await && is_open() {
             let text = "its files were removed or moved while the broker ran";

@@ -71,7 +71,7 @@ impl<I: Io> Parts<I> {
 impl<I: Io> WriteBackObserver for Parts<I> {
     /// A checkpoint that begins now needs no segment write of its own, unless another batch arrives before its task runs.
     fn write_back_began(self: Rc<Self>) {
-        if !self.checkpointer.is_interim_due() || self.state.file_lock.is_held() {
+        if !self.checkpointer.is_interim_due() || self.state.file_lock.is_locked() {
             return;
         }
         self.state.io.clone().spawn(async move {
@@ -117,7 +117,7 @@ impl<I: Io> Log<I> {
             segments: SegmentSet::new(found.segments, found.active),
             epochs: RefCell::new(found.epochs),
             changed: Default::default(),
-            file_lock: Rc::default(),
+            file_lock: Default::default(),
         });
         let allocator = SegmentAllocator::new(Rc::clone(&state));
         let writer = Writer::new(Rc::clone(&state), Rc::clone(&allocator), found.partial);

@@ -37,7 +37,6 @@ pub mod decompress;
 mod epochs;
 mod file_check;
 mod format;
-pub mod gate;
 mod handle;
 pub mod index_memory;
 mod io_watch;

@@ -190,7 +190,7 @@ impl<I: Io> Retention<'_, I> {
                 }
                 tracing::debug!(segment = %segment.base, "cannot write the checkpoint; deleting the segment without it");
             }
-            let _pass = self.state.file_lock.enter().await;
+            let _guard = self.state.file_lock.lock().await;
             if self.state.is_deleted() {
                 return Ok(());
             }

@@ -129,7 +129,7 @@ impl<I: Io> Searcher<I> {
 
     async fn run(self, lookup: Rc<Lookup>) {
         let state = &self.state;
-        let _permit = state.shared.retry_lookups.take(&state.io).await;
+        let _permit = state.shared.retry_lookups.acquire(1).await;
         let result = self.look_up(&lookup).await.map_err(|error| {
             if let Some(suppressed) = state.shared.lookup_warnings.allow(state.io.now()) {
                 let directory = state.directory.display();

@@ -20,8 +20,8 @@ use crate::log::segments::spare::SpareSegments;
 use crate::log::write::load::WriteLoad;
 use crate::log::write::roll_schedule::RollSchedule;
 use crate::log::write::starvation::Starvation;
+use crate::task::lock::{LocalSemaphore, semaphore};
 use crate::task::log_limit::LogLimit;
-use crate::task::turns::Turns;
 
 /// Each holds one read in memory.
 const RETRY_LOOKUPS_AT_ONCE: usize = 4;
@@ -44,8 +44,8 @@ pub struct LogShared {
     pub(crate) uncheckpointed_bytes_max: Cell<Option<u64>>,
     pub(crate) tracks_arrivals: Cell<bool>,
     pub(crate) synced_segments: RefCell<SyncedSegments>,
-    pub(crate) deletions: Turns,
-    pub(crate) retry_lookups: Turns,
+    pub(crate) deletions: LocalSemaphore,
+    pub(crate) retry_lookups: LocalSemaphore,
     pub(crate) lookup_warnings: LogLimit,
     pub(crate) stores_evictions: Cell<bool>,
     pub(crate) rolls: RollSchedule,
@@ -105,8 +105,8 @@ impl LogShared {
             uncheckpointed_bytes_max: Cell::new(None),
             tracks_arrivals: Cell::new(false),
             synced_segments: RefCell::default(),
-            deletions: Turns::new(DELETIONS_AT_ONCE),
-            retry_lookups: Turns::new(RETRY_LOOKUPS_AT_ONCE),
+            deletions: semaphore(DELETIONS_AT_ONCE),
+            retry_lookups: semaphore(RETRY_LOOKUPS_AT_ONCE),
             lookup_warnings: LogLimit::default(),
             stores_evictions: Cell::new(false),
             rolls: RollSchedule::default(),

@@ -8,7 +8,6 @@ use std::rc::Rc;
 use crate::io::Io;
 use crate::log::arrivals::Arrivals;
 use crate::log::epochs::Epochs;
-use crate::log::gate::Gate;
 use crate::log::io_watch::IoWatch;
 use crate::log::limits::SHORTAGE_RETRY_MS;
 use crate::log::progress::{LogOffsets, LogOwner, Progress, Supply};
@@ -17,6 +16,7 @@ use crate::log::segments::set::SegmentSet;
 use crate::log::shared::LogShared;
 use crate::log::types::{AppendError, LogConfig, LogError, WaitError, is_shortage};
 use crate::task::event::Event;
+use crate::task::lock::Lock;
 
 /// A failed log is poisoned in any of these states: see [`Progress`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub(crate) struct LogState<I: Io> {
     pub(crate) arrivals: RefCell<Arrivals>,
     pub(crate) io_watch: IoWatch,
     /// Held by the one task that replaces a small file of the partition, or removes files.
-    pub(crate) file_lock: Rc<Gate>,
+    pub(crate) file_lock: Lock,
 }
 
 impl<I: Io> LogState<I> {

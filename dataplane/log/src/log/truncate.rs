@@ -16,7 +16,6 @@ use std::rc::Rc;
 
 use crate::io::{Io, OpenMode};
 use crate::log::format::checkpoint::{Checkpoint, RecoveryPoint};
-use crate::log::gate::Pass;
 use crate::log::handle::Log;
 use crate::log::limits::{CHECKPOINT_ABORTS_MAX, READ_AT_OPEN_BYTES_MAX};
 use crate::log::producers::Producers;
@@ -25,6 +24,7 @@ use crate::log::recovery::witness;
 use crate::log::segments::segment::{Segment, ignore_missing};
 use crate::log::state::{Lifecycle, LogState};
 use crate::log::types::{LogError, Offset, ReadError, is_shortage, never_passes};
+use crate::task::lock::LockGuard;
 
 /// Removes records from the end of the log, and reloads the other parts.
 pub struct Truncation<'a, I: Io> {
@@ -151,11 +151,11 @@ impl<I: Io> Truncation<'_, I> {
     }
 
     /// Waits until nothing is on its way to the files, and keeps checkpoints and retention out.
-    async fn exclude_writers(&self) -> Result<Pass, LogError> {
+    async fn exclude_writers(&self) -> Result<LockGuard<'_>, LogError> {
         self.log.cleaner().cleaner_has_stopped().await;
         self.log.flush().await?;
         self.log.0.writer.quiesce().await;
-        let guard = self.state.file_lock.enter().await;
+        let guard = self.state.file_lock.lock().await;
         self.state.check_not_poisoned()?;
         debug_assert!(
             self.log.synced() == self.log.log_end(),

@@ -9,8 +9,8 @@ use crate::limits::FRESH_STEP_BYTES;
 use crate::request::errors::RequestError;
 use crate::request::memory::RequestMemory;
 use crate::request::respond::AnswerTo;
+use crate::task::lock::Lock;
 use crate::task::pace;
-use crate::task::turns::Turns;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use std::cell::RefCell;
@@ -47,7 +47,7 @@ pub(crate) struct SharedResponses {
     budget: MemoryBudget,
     /// Oldest first.
     entries: RefCell<Vec<Entry>>,
-    building: Turns,
+    building: Lock,
     /// For responses outside the cache. The builder waits for it, so no other listing may hold it.
     unshared: RequestMemory,
 }
@@ -72,7 +72,7 @@ impl SharedResponses {
             budget: MemoryBudget::elastic(bytes_max),
             unshared: RequestMemory::new(bytes_max),
             entries: RefCell::default(),
-            building: Turns::new(1),
+            building: Lock::default(),
         }
     }
 
@@ -88,7 +88,7 @@ impl SharedResponses {
         if let Some(found) = find() {
             return Ok(found);
         }
-        let _turn = self.building.take(io).await;
+        let _guard = self.building.lock().await;
         if let Some(found) = find() {
             return Ok(found);
         }

@@ -232,7 +232,7 @@ impl<'a, I: Io> Cleaner<'a, I> {
         change: impl Fn(&mut CleanerState),
     ) -> Result<(), LogError> {
         let (state, current) = (self.state, &self.status.state);
-        let _pass = state.file_lock.enter().await;
+        let _guard = state.file_lock.lock().await;
         if state.is_closed() {
             return Err(LogError::Closed);
         }

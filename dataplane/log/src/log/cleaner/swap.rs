@@ -51,7 +51,7 @@ impl<I: Io> Job<I> {
             return Err(io::Error::other("a segment ends before its last offset").into());
         }
         let segment = Segment::cleaned(&state.directory, name, &SegmentSummary::of(&index));
-        let lock = state.file_lock.enter().await;
+        let lock = state.file_lock.lock().await;
         self.check()?;
         io.replace_file(&segment.index_path(), index.encode())
             .await?;

@@ -6,10 +6,10 @@
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::VecDeque;
 use std::io;
-use std::rc::{Rc, Weak};
+use std::rc::Weak;
 
 use crate::io::{BLOCK_BYTES, Buffer, Io, WriteLease};
-use crate::log::gate::Gate;
+use crate::task::lock::Lock;
 
 /// What zeros take that are not in a pooled buffer.
 const OWN_ZEROS_BYTES: usize = 4 * BLOCK_BYTES;
@@ -35,7 +35,7 @@ pub(crate) struct TailCache {
     /// An entry per tail buffer.
     queue: RefCell<VecDeque<Weak<dyn TailOwner>>>,
     /// Held by the one append that waits for several buffers: two that each held some would wait for each other.
-    pub(crate) gathering: Rc<Gate>,
+    pub(crate) gathering: Lock,
     /// How many write-backs have got their buffers after waiting for them.
     pub(crate) served_write_backs: Cell<u64>,
     zeros: RefCell<Option<Buffer>>,
@@ -90,7 +90,7 @@ impl TailCache {
 
     /// A written buffer may now be given up: do so at once if an append waits for memory.
     pub(crate) fn written(&self) {
-        if self.gathering.is_held() {
+        if self.gathering.is_locked() {
             self.evict();
         }
     }

@@ -355,7 +355,7 @@ impl<I: Io> Reader<I> {
         if self.state.is_truncating() {
             return;
         }
-        let _pass = self.state.file_lock.enter().await;
+        let _guard = self.state.file_lock.lock().await;
         // The segment may have been deleted meanwhile.
         if self.state.is_deleted() || !self.state.segments.is_live(segment) {
             return;

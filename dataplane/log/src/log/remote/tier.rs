@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use crate::task::lock::{LocalSemaphore, Permit, semaphore};
 use control_api::tiering::ObjectId;
-use futures_intrusive::sync::{LocalSemaphore, LocalSemaphoreReleaser};
 
 use super::cache::{Cache, Item, Miss, Waiter};
 use super::format::{Block, Directory, Entry, Kind, Manifest, ObjectIndex};
@@ -59,7 +59,7 @@ pub struct StoreAccess {
 
 /// The memory of one upload, until it is dropped.
 pub enum UploadMemory<'a> {
-    Own(LocalSemaphoreReleaser<'a>),
+    Own(Permit<'a>),
     Borrowed(Charge),
 }
 
@@ -110,7 +110,7 @@ impl<I: Io> RemoteTier<I> {
             sizes: access.sizes,
             object_bytes: Cell::new(access.sizes.object_bytes),
             read_windows: ReadWindows::default(),
-            upload_memory: LocalSemaphore::new(true, upload_bytes),
+            upload_memory: semaphore(upload_bytes),
             spare_upload: Cell::default(),
             blocks: Cache::new(io.clone(), broker_memory.cache_size(), true),
             manifests: Cache::new(io.clone(), CacheSize::fixed(metadata_bytes), false),

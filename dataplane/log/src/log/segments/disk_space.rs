@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use crate::io::Io;
-use crate::log::gate::Gate;
 use crate::log::limits::{CLEANER_FREE_BYTES_MIN, EXTENT_BYTES_MIN};
 use crate::log::segments::reserve::ReserveFile;
 use crate::log::types::block_floor;
+use crate::task::lock::Lock;
 
 const MIB: u64 = 1 << 20;
 /// A file system that reports less than this does not know its size.
@@ -49,7 +49,7 @@ pub struct DiskSpace {
     /// What the reserve has given to the headroom and not regained.
     given_to_headroom: Cell<u64>,
     reviews: Cell<u64>,
-    lock: Rc<Gate>,
+    lock: Lock,
 }
 
 struct Setup {
@@ -191,7 +191,7 @@ impl DiskSpace {
         if self.is_allowed(wanted) {
             return self.take(wanted);
         }
-        let _guard = self.lock.enter().await;
+        let _guard = self.lock.lock().await;
         if !self.is_full() && !self.is_allowed(wanted) {
             self.measure(io).await;
         }
@@ -214,7 +214,7 @@ impl DiskSpace {
 
     /// Releases space for a checkpoint that could not be written. Returns whether another attempt may succeed.
     pub(crate) async fn release_for_checkpoint<I: Io>(&self, io: &I, bytes: u64) -> bool {
-        let _guard = self.lock.enter().await;
+        let _guard = self.lock.lock().await;
         self.note_refusal(true);
         self.release(io, bytes, |sizes| sizes.reserve / 16).await
     }
@@ -222,7 +222,7 @@ impl DiskSpace {
     /// Whether the cleaner may write so many bytes. It never makes the disk full, and may use the reserve once it is.
     pub(crate) async fn grant_to_cleaner<I: Io>(&self, io: &I, bytes: u64) -> bool {
         if !self.is_allowed(bytes) {
-            let _guard = self.lock.enter().await;
+            let _guard = self.lock.lock().await;
             self.measure(io).await;
             // A large disk has more headroom than small files need.
             if self.is_full() && self.free.get() < CLEANER_FREE_BYTES_MIN + bytes {
@@ -239,7 +239,7 @@ impl DiskSpace {
 
     /// Measures the disk, adjusts the reserve, and decides whether the disk is full. Must be called regularly.
     pub async fn review<I: Io>(&self, io: &I) {
-        let _guard = self.lock.enter().await;
+        let _guard = self.lock.lock().await;
         self.measure(io).await;
         let Some((setup, sizes)) = self.known() else {
             return;

@@ -104,7 +104,7 @@ impl<I: Io> AbortIndex<'_, I> {
             Ok(aborts) => aborts,
             Err(error) => {
                 let aborts = self.derive_aborts(page).await?;
-                let _pass = state.file_lock.enter().await;
+                let _guard = state.file_lock.lock().await;
                 if !state.is_closed() && self.lists_abort_page(page) {
                     tracing::warn!(file = %path.display(), %error, "cannot read an index of aborted transactions; rebuilt it from the segments");
                     // Without the file, the next read derives the entries again.
@@ -182,7 +182,7 @@ impl<I: Io> AbortIndex<'_, I> {
         if self.producers.borrow().transactions.last_abort().is_none() {
             return Ok(());
         }
-        let _pass = state.file_lock.enter().await;
+        let _guard = state.file_lock.lock().await;
         if state.is_deleted() {
             return Ok(());
         }

@@ -142,7 +142,7 @@ impl<I: Io> Writer<I> {
     /// Collects free buffers until `is_enough`, and returns them to the pool for a caller that takes them before any other task runs.
     pub(super) async fn await_buffers(&self, is_enough: impl Fn() -> bool) {
         let state = &*self.state;
-        let _pass = state.shared.tails.gathering.enter().await;
+        let _guard = state.shared.tails.gathering.lock().await;
         let _returned = ReturnOnDrop(&self.reserved);
         loop {
             let generation = state.changed.generation();

@@ -114,7 +114,7 @@ impl<I: Io> Writer<I> {
         let file = segment.open(io).await?;
         io.truncate(&file, segment.bytes()).await?;
         io.sync(&file).await.map_err(never_passes)?;
-        let _pass = state.file_lock.enter().await;
+        let _guard = state.file_lock.lock().await;
         match segment.segment.store_index(io).await {
             // On a full disk a segment must be sealed all the same, or it could not be deleted. A reader rebuilds the index.
             Err(error) if is_shortage(&error) => {}

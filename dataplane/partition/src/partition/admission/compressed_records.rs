@@ -8,20 +8,19 @@
 use crate::io::Slice;
 use crate::limits::INSPECTED_BYTES_AT_ONCE;
 use crate::log::decompress::Decompressor;
-use crate::log::gate::Gate;
 use crate::partition::admission::bad_records::{BadRecords, RecordRules};
+use crate::task::lock::Lock;
 use crate::task::pace;
 use std::borrow::Cow;
 use std::cell::RefCell;
 use std::io;
-use std::rc::Rc;
 use wire::{Batch, BatchHeader, Compression, ErrorCode, RecordError, RecordTimes, RecordWalk};
 
 /// A shard's means to look into batches.
 #[derive(Default)]
 pub struct Inspector {
     at_once: RefCell<AtOnce>,
-    at_length: Rc<Gate>,
+    at_length: Lock,
 }
 
 struct AtOnce {
@@ -98,7 +97,7 @@ impl Inspector {
         header: &BatchHeader,
         records: &[Slice],
     ) -> Result<RecordTimes, ErrorCode> {
-        let _pass = self.at_length.enter().await;
+        let _guard = self.at_length.lock().await;
         let times = at_length(header, &contiguous(records)).await;
         times.map_err(|error| error.code())
     }
@@ -110,7 +109,7 @@ impl Inspector {
         header: &BatchHeader,
         records: &[Slice],
     ) -> BadRecords {
-        let _pass = self.at_length.enter().await;
+        let _guard = self.at_length.lock().await;
         rules.find(header, &contiguous(records)).await
     }
 }
@@ -368,7 +367,7 @@ mod tests {
         {
             let mut first = pin!(inspector.at_length(&header, &records));
             assert!(first.as_mut().poll(context).is_pending());
-            assert!(inspector.at_length.is_held());
+            assert!(inspector.at_length.is_locked());
             for _ in 0..100 {
                 assert!(second.as_mut().poll(context).is_pending());
             }

@@ -179,7 +179,7 @@ impl<I: Io> Reader<I> {
             segment.sealed.get() || self.check_writable(&patch).is_err()
         };
         (self.state.wait_until(is_sealed).await).map_err(|_| RepairError::Unavailable)?;
-        let _pass = log.file_lock.enter().await;
+        let _guard = log.file_lock.lock().await;
         self.check_writable(&patch)?;
         self.writer.rewrite_sealed(self.write_patch(&patch)).await?;
         // The tail may hold a copy of a block that was corrupt when the log was opened.
