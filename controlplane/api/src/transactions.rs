@@ -11,10 +11,6 @@ use crate::ids::TopicId;
 use crate::message::CommittedOffset;
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// The default of `transaction.max.timeout.ms`.
-pub const TIMEOUT_MS_MAX: i32 = 900_000;
-/// The default of `transactional.id.expiration.ms`.
-pub const ID_EXPIRATION_MS: i64 = 7 * 24 * 60 * 60 * 1_000;
 /// Partitions in one transaction.
 pub const PARTITIONS_MAX: usize = 20_000;
 /// Decided transactions of one transactional id whose markers are not flushed yet.

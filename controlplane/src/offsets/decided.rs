@@ -13,8 +13,7 @@ use super::{Committed, Completed, ConsumerGroup, OffsetsState, Size, invalid};
 use crate::rules::Rules;
 use control_api::compat;
 use control_api::groups::{
-    Authority, CoordinatorClaim, GroupAction, GroupChange, PartitionOffset, StoredGroup,
-    StoredMembers,
+    Authority, CoordinatorClaim, GroupAction, GroupChange, PartitionOffset, StoredMembers,
 };
 use control_api::ids::TopicId;
 use control_api::image::{COORDINATOR_SHARDS, coordinator_shard};
@@ -22,7 +21,6 @@ use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::mirror::ImportedOffsets;
 use std::collections::BTreeSet;
-use std::ops::Bound;
 use std::sync::Arc;
 
 type Outcome = Result<(), ControlError>;
@@ -239,26 +237,6 @@ impl OffsetsState {
             return Err(ControlError::LimitReached(text));
         }
         Ok(())
-    }
-
-    /// The groups of these coordinator shards that have members, behind `after`, in name order.
-    pub fn stored_groups(
-        &self,
-        shards: &[u32],
-        after: Option<&str>,
-    ) -> impl Iterator<Item = StoredGroup> {
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let groups = self.groups.range::<str, _>((from, Bound::Unbounded));
-        let with_members = groups.filter_map(|(name, group)| {
-            let completed = group.completed.as_ref()?;
-            (!completed.members.is_empty()).then_some((name, completed))
-        });
-        let is_wanted = move |name: &str| shards.contains(&coordinator_shard(name));
-        let wanted = with_members.filter(move |(name, _)| is_wanted(name));
-        wanted.map(|(name, completed)| StoredGroup {
-            name: name.to_string(),
-            members: completed.members.clone(),
-        })
     }
 }
 

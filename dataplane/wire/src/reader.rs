@@ -141,11 +141,6 @@ impl<'a> Reader<'a> {
     }
 
     #[inline]
-    pub fn read_i8(&mut self) -> Result<i8, DecodeError> {
-        self.read_array().map(i8::from_be_bytes)
-    }
-
-    #[inline]
     pub fn read_u8(&mut self) -> Result<u8, DecodeError> {
         self.read_array().map(u8::from_be_bytes)
     }
@@ -380,7 +375,7 @@ mod tests {
             assert_eq!(reader.read_i64(), Ok(0x0102_0304_0506_0708));
             assert_eq!(reader.remaining(), 0);
             assert_eq!(
-                reader.read_i8(),
+                reader.read_u8(),
                 Err(DecodeError::Truncated { wanted: 1, left: 0 })
             );
         }

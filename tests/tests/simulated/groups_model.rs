@@ -204,8 +204,12 @@ impl World {
             .offsets
             .apply(&OffsetsCommand::ClaimCoordinators(vec![claim]));
         assert_eq!(claimed, Response::Done(vec![Ok(())]));
-        let known = self.offsets.stored_groups(&[shard], None).next();
-        let group = match known {
+        let mut known = Vec::new();
+        let page = self
+            .offsets
+            .group_page(&[shard], &Default::default(), usize::MAX);
+        page.append_to(&mut known);
+        let group = match known.pop() {
             Some(StoredGroup {
                 members: StoredMembers::Classic(generation),
                 ..

@@ -132,17 +132,16 @@ fn what_was_decided_before_a_generation_was_complete_is_refused_after_it() {
     assert_eq!(apply(&mut state, &late), Err(ControlError::FencedCommit));
     assert_eq!(apply(&mut state, &next), Ok(()));
     assert_eq!(apply(&mut state, &completed), Ok(()));
-    let stored: Vec<_> = state
-        .stored_groups(&[coordinator_shard(GROUP)], None)
-        .collect();
+    let stored = stored_groups(&state, coordinator_shard(GROUP));
     assert_eq!((stored.len(), number(&stored[0].members)), (1, 4));
-    assert!(state.stored_groups(&[99], None).next().is_none());
-    assert!(
-        state
-            .stored_groups(&[coordinator_shard(GROUP)], Some(GROUP))
-            .next()
-            .is_none()
-    );
+    assert!(stored_groups(&state, 99).is_empty());
+}
+
+fn stored_groups(state: &OffsetsState, shard: u32) -> Vec<control_api::groups::StoredGroup> {
+    let mut groups = Vec::new();
+    let page = state.group_page(&[shard], &Default::default(), usize::MAX);
+    page.append_to(&mut groups);
+    groups
 }
 
 #[test]
@@ -364,8 +363,7 @@ fn consumers_are_kept_as_they_come_and_go() {
     };
     let ids = |state: &OffsetsState| -> Vec<(String, i32)> {
         assert_eq!(&OffsetsState::from_image(state.to_image()), state);
-        let shards = [coordinator_shard(GROUP)];
-        let stored = state.stored_groups(&shards, None);
+        let stored = stored_groups(state, coordinator_shard(GROUP)).into_iter();
         let members = stored.flat_map(|group| match group.members {
             StoredMembers::Consumer(consumers) => consumers.members,
             StoredMembers::Classic(_) | StoredMembers::Roster(_) => {

@@ -7,9 +7,11 @@ use control_api::groups::Authority;
 use control_api::ids::TopicId;
 use control_api::transactions::calls::MarkerSafety;
 use control_api::transactions::record::TransactionChange;
-use control_api::transactions::{ID_EXPIRATION_MS, Marker, PartitionId, TIMEOUT_MS_MAX};
+use control_api::transactions::{Marker, PartitionId};
 
 const TIMEOUT_MS: i32 = 60_000;
+const TIMEOUT_MS_MAX: i32 = 900_000;
+const ID_EXPIRATION_MS: i64 = 7 * 24 * 60 * 60 * 1_000;
 const V1: bool = false;
 const V2: bool = true;
 const COMMIT: bool = true;

@@ -165,7 +165,7 @@ impl Model {
         let wanted = (self.producers.iter()).filter_map(|(id, it)| Some((*id, it.first_offset?)));
         assert_eq!(open, wanted.collect(), "open transactions");
         assert_eq!(
-            log.producer_table().has_open_transactions(),
+            !log.producer_table().open_transactions().is_empty(),
             !open.is_empty()
         );
         for id in 0..PRODUCERS as i64 {

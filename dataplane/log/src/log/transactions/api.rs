@@ -125,10 +125,6 @@ impl<I: Io> ProducerTable<'_, I> {
         self.producer_account.update();
     }
 
-    pub fn has_open_transactions(&self) -> bool {
-        !self.producers.borrow().transactions.open().is_empty()
-    }
-
     /// What a follower that starts at `offset` cannot derive about transactional producers, for `Truncation::begin_with_producers`. A tiered
     /// log adds the idempotent ones. Empty if there is nothing.
     pub fn producer_snapshot(&self, offset: Offset) -> Vec<u8> {
