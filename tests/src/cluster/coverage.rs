@@ -103,6 +103,7 @@ pub enum Effect {
     /// A promoted partition had records in the destination's object store.
     TieredCopyPromoted,
     MovedBetweenShards,
+    BrokerClockMinutesAhead,
     BrokerClockJumped,
     ControllerClockJumped,
     DataDirectoryVanished,

@@ -298,6 +298,9 @@ impl Troubles {
                 if work.habits.kinds.has(Kind::Backup) && cluster.draw(8) > 0 {
                     ahead_ms /= 10_000;
                 }
+                if ahead_ms >= 120_000 {
+                    cluster.coverage.count(Effect::BrokerClockMinutesAhead);
+                }
                 work.records.note_clock(ahead_ms);
                 cluster.simulation.skew_clock(&host(broker), ahead_ms);
             }

@@ -38,14 +38,17 @@ fn a_promoted_copy_has_the_records_of_its_source_when_both_are_tiered() {
     assert!(counts.contains_key(&Effect::TieredCopyPromoted));
 }
 
-/// A clock is minutes ahead in each of these histories, and the copy falls behind. Each history
-/// checks the copy. There are several, because a change of timing can spare one the second copy.
+/// Every history checks the copy. They run until two had a wrong clock and a copy that fell behind,
+/// because any change of timing decides anew which seeds those are.
 #[test]
 fn a_wrong_clock_does_not_hide_a_missed_tombstone() {
-    let outcomes =
-        [13, 37, 40].map(|seed| run_with(seed, LENGTH, 1, MIRROR.with(Kind::Compaction)));
-    let mut counts = outcomes.iter().map(|it| it.coverage.counts());
-    assert!(counts.any(|it| it.contains_key(&Effect::MirroredTopicRecopied)));
+    let has_both = |seed: &u64| {
+        let outcome = run_with(*seed, LENGTH, 1, MIRROR.with(Kind::Compaction));
+        let counts = outcome.coverage.counts();
+        counts.contains_key(&Effect::BrokerClockMinutesAhead)
+            && counts.contains_key(&Effect::MirroredTopicRecopied)
+    };
+    assert_eq!((0..100).filter(has_both).take(2).count(), 2);
 }
 
 /// One broker of the source is cut off from its controllers while a topic is created.

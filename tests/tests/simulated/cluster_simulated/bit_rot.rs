@@ -134,6 +134,11 @@ fn deleting_up_to_a_range_that_no_replica_can_repair_keeps_the_records_after_it(
         }
         rig.delete_records(110);
         rig.wait_until("the leader has scanned its log", |rig| stable(rig) == 200);
+        // The first healthy replica takes the lead, and a write during that change is stored twice.
+        rig.wait_until("no replica is corrupt", |rig| {
+            let control = rig.cluster.control.borrow();
+            control.meta().replica_health(None).is_empty()
+        });
         rig.write(1);
         rig.assert_nothing_lost();
         assert_eq!(rig.acknowledged.last().unwrap().0, 209);
