@@ -28,10 +28,10 @@ pub(crate) const VERSIONS: Versions = 1..=11;
 /// Everything, or what is committed.
 const ISOLATION_LEVELS: [i8; 2] = [0, 1];
 
-/// Each may load a block from the object store (KIP-1075).
+/// Each may read from the disk, or load a block from the object store (KIP-1075).
 const SEARCHES_IN_FLIGHT: usize = 16;
 
-/// A search by time in a tiered partition, and the place of its result in the response.
+/// A search by time, and the place of its result in the response.
 struct Search<I: Io> {
     topic_index: usize,
     partition_index: usize,
@@ -73,9 +73,8 @@ pub(crate) async fn handle<I: Io>(
             } else if !ISOLATION_LEVELS.contains(&request.isolation_level) {
                 Err(ErrorCode::UnknownServerError)
             } else {
-                let tiered = route.as_ref().filter(|it| it.config.tiering.is_enabled);
                 let is_search = matches!(partition.timestamp, 0.. | OffsetQuery::MAX_TIMESTAMP);
-                if let Some(route) = tiered.filter(|_| is_search) {
+                if let Some(route) = route.as_ref().filter(|_| is_search) {
                     searches.push(Search {
                         topic_index: listed.len(),
                         partition_index: partitions.len(),

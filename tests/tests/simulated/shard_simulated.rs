@@ -5,6 +5,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test's helpers fail with the test")]
 
+#[path = "shard_simulated/backlog.rs"]
+mod backlog;
 #[path = "shard_simulated/control.rs"]
 mod control;
 #[path = "shard_simulated/cross_shard.rs"]

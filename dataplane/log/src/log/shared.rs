@@ -25,6 +25,8 @@ use crate::task::log_limit::LogLimit;
 
 /// Each holds one read in memory.
 const RETRY_LOOKUPS_AT_ONCE: usize = 4;
+/// Searches by time. Each holds a chunk or a batch.
+const SEARCHES_AT_ONCE: usize = 16;
 
 pub struct LogShared {
     pub producers: Rc<ProducerBudget>,
@@ -46,6 +48,7 @@ pub struct LogShared {
     pub(crate) synced_segments: RefCell<SyncedSegments>,
     pub(crate) deletions: LocalSemaphore,
     pub(crate) retry_lookups: LocalSemaphore,
+    pub(crate) searches: LocalSemaphore,
     pub(crate) lookup_warnings: LogLimit,
     pub(crate) stores_evictions: Cell<bool>,
     pub(crate) rolls: RollSchedule,
@@ -107,6 +110,7 @@ impl LogShared {
             synced_segments: RefCell::default(),
             deletions: semaphore(DELETIONS_AT_ONCE),
             retry_lookups: semaphore(RETRY_LOOKUPS_AT_ONCE),
+            searches: semaphore(SEARCHES_AT_ONCE),
             lookup_warnings: LogLimit::default(),
             stores_evictions: Cell::new(false),
             rolls: RollSchedule::default(),

@@ -202,6 +202,7 @@ impl<I: Io> Tasks<I> {
         let journal = self.journal();
         let result = journal.io_watch.during(Operation::Write, writing).await;
         journal.writes_ended.set(journal.writes_ended.get() + 1);
+        self.shared.load.note_write(self.io.now());
         self.shared.count(|counts| {
             counts.journal_writes += 1;
             counts.journal_bytes += bytes as u64;

@@ -20,6 +20,20 @@ impl<'a, I: Io> LogReader<'a, I> {
         self.reader.begin_bulk_read()
     }
 
+    /// The most that one read from this offset finds in the log's segments now. It needs no I/O.
+    pub fn readable_bytes(&self, from: Offset) -> usize {
+        let segment = self.reader.state.segments.containing(from);
+        let known = self.reader.read_ends.borrow().find(from, segment.base);
+        let position = known.unwrap_or_else(|| segment.boundary_before(from).position);
+        segment.bytes.get().saturating_sub(position) as usize
+    }
+
+    /// How many bytes one fetch may read at a time from the logs of this shard.
+    pub fn bytes_in_flight_max(&self) -> usize {
+        let state = &self.reader.state;
+        state.shared.load.read_bytes_in_flight_max(state.io.now())
+    }
+
     pub async fn read(
         self,
         from: Offset,
@@ -40,11 +54,13 @@ impl<'a, I: Io> LogReader<'a, I> {
         timestamp: i64,
     ) -> Result<Option<FoundRecord>, ReadError> {
         let reader = self.reader;
+        let _permit = reader.state.shared.searches.acquire(1).await;
         (reader.despite_swaps(|| reader.offset_for_timestamp(timestamp))).await
     }
 
     pub async fn max_timestamp(self) -> Result<Option<FoundRecord>, ReadError> {
         let reader = self.reader;
+        let _permit = reader.state.shared.searches.acquire(1).await;
         reader.despite_swaps(|| reader.max_timestamp()).await
     }
 

@@ -7,9 +7,9 @@ use std::rc::{Rc, Weak};
 
 use crate::io::{Instant, WriteDurability};
 use crate::log::limits::{
-    LARGE_WRITE_BYTES, PIPELINED_WRITE_BYTES_MIN, SHARD_UNFLUSHED_BYTES_MAX,
-    SHARD_WRITE_BYTES_IN_FLIGHT, SHARD_WRITES_IN_FLIGHT, SHARD_WRITES_IN_FLIGHT_MAX,
-    WRITE_BUFFERS_MAX, WRITES_IN_FLIGHT_MAX,
+    CHUNK_BYTES, LARGE_WRITE_BYTES, PIPELINED_WRITE_BYTES_MIN, READ_BYTES_MAX,
+    SHARD_UNFLUSHED_BYTES_MAX, SHARD_WRITE_BYTES_IN_FLIGHT, SHARD_WRITES_IN_FLIGHT,
+    SHARD_WRITES_IN_FLIGHT_MAX, WRITE_BUFFERS_MAX, WRITES_IN_FLIGHT_MAX,
 };
 use crate::log::memory::tail::WriteLimits;
 
@@ -18,6 +18,8 @@ const INTERVAL_MS: u64 = 100;
 const BUSY_BYTES: u64 = 8 * 1024 * 1024;
 /// A log that writes less than this in such a time writes little.
 const LITTLE_BYTES: usize = 512 * 1024;
+/// A shard that has not written for this long has no producers.
+const IDLE_AFTER_MS: u64 = 1_000;
 
 /// A log that has bytes to write.
 pub(crate) trait QueuedWriter {
@@ -66,6 +68,8 @@ pub(crate) struct WriteLoad {
     bytes: Cell<u64>,
     looked: Cell<Instant>,
     busy: Cell<bool>,
+    /// The time of the last write to a segment or the journal.
+    last_write: Cell<Option<Instant>>,
     in_flight: Cell<usize>,
     writes_ended: Cell<u64>,
     bytes_in_flight: Cell<usize>,
@@ -92,12 +96,29 @@ impl WriteLoad {
     /// A log hands bytes to the disk. A small write alone says nothing: it may be the rest of a large one.
     pub(crate) fn begin_write(&self, log: &LogLoad, bytes: usize, now: Instant) {
         log.begin_write(bytes, now);
+        self.note_write(now);
         if bytes < PIPELINED_WRITE_BYTES_MIN && log.writes_little() {
             self.little.set(Some((log.number, now)));
         }
         self.bytes.set(self.bytes.get() + bytes as u64);
         self.in_flight.set(self.in_flight.get() + 1);
         self.bytes_in_flight.set(self.bytes_in_flight.get() + bytes);
+    }
+
+    pub(crate) fn note_write(&self, now: Instant) {
+        self.last_write.set(Some(now));
+    }
+
+    /// How many bytes one fetch may read at a time. Writes queue behind them.
+    pub(crate) fn read_bytes_in_flight_max(&self, now: Instant) -> usize {
+        let is_recent = |at: Instant| now < at.after_ms(IDLE_AFTER_MS);
+        if !self.last_write.get().is_some_and(is_recent) {
+            READ_BYTES_MAX
+        } else if self.is_busy(now) {
+            CHUNK_BYTES
+        } else {
+            4 * CHUNK_BYTES
+        }
     }
 
     /// How the next write is made: as it has to be, or durable because the device's cache holds enough. Nothing else counts as flushed for

@@ -1,7 +1,7 @@
 //! Reading from partitions of one shard, for fetches that came to it or to another one.
 
 use crate::io::{Charge, Io, Slice};
-use crate::log::limits::READ_BYTES_MAX;
+use crate::log::limits::{CHUNK_BYTES, READ_BYTES_MAX};
 use crate::log::remote::reader::RemoteQuery;
 use crate::log::{self, Bound, Offset, ReadError};
 use crate::partition::errors;
@@ -16,6 +16,8 @@ use crate::task::event::Event;
 use crate::task::pace::Pace;
 use crate::task::select;
 use control_api::ids::BrokerId;
+use futures::future::{join_all, poll_immediate};
+use std::pin::pin;
 use std::rc::Rc;
 use wire::ErrorCode;
 use wire::messages::fetch::AbortedTransaction;
@@ -142,8 +144,23 @@ pub async fn read_and_watch<I: Io>(
 ) -> Vec<ReadOutcome> {
     limit.bytes_max = limit.bytes_max.min(partitions.answer_memory.share());
     let mut outcomes = Vec::with_capacity(reads.len());
-    let (mut watches, mut pace) = (watches.into_iter(), Pace::default());
-    for (index, read) in reads.iter().enumerate() {
+    let mut watches = watches.into_iter();
+    let mut pace = Pace::default();
+    // Reads from memory are cheapest one after the other.
+    let mut has_waited = false;
+    while let Some(read) = reads.get(outcomes.len()) {
+        let index = outcomes.len();
+        if has_waited && limit.bytes_max > 0 && !limit.at_least_one {
+            let round = read_round(
+                partitions,
+                &reads[index..],
+                &mut watches,
+                limit,
+                &mut outcomes,
+            );
+            limit = Box::pin(round).await;
+            continue;
+        }
         pace.step().await;
         if index % prefetch::WINDOW == 0 {
             let window = reads[index..].iter().take(prefetch::WINDOW);
@@ -153,7 +170,20 @@ pub async fn read_and_watch<I: Io>(
         }
         let outcome = match read_offsets(partitions, read, watches.next().flatten()) {
             Ok((partition, outcome)) if needs_log(&partition, read, &outcome) => {
-                read_records(partitions, &partition, read, limit, outcome).await
+                let mut reading = pin!(read_records(partitions, &partition, read, limit, outcome));
+                if let Some(outcome) = poll_immediate(&mut reading).await {
+                    outcome
+                } else {
+                    has_waited = true;
+                    let outcome = reading.await;
+                    if outcome
+                        .as_ref()
+                        .is_ok_and(|it| fills_response(read, limit.bytes_max, it))
+                    {
+                        limit.bytes_max = 0;
+                    }
+                    outcome
+                }
             }
             known => known.map(|(_, outcome)| outcome),
         };
@@ -165,6 +195,80 @@ pub async fn read_and_watch<I: Io>(
         Box::pin(partitions.cut_gate.pass(&partitions.io)).await;
     }
     outcomes
+}
+
+/// Divides the limit among the first of `reads`, reads these at once, and returns the limit's rest.
+async fn read_round<I: Io>(
+    partitions: &Partitions<I>,
+    reads: &[PartitionRead],
+    watches: &mut impl Iterator<Item = Option<Watch>>,
+    mut limit: ReadLimit,
+    outcomes: &mut Vec<ReadOutcome>,
+) -> ReadLimit {
+    assert!(limit.bytes_max > 0 && !limit.at_least_one);
+    let mut round = Vec::new();
+    let mut planned_bytes = 0;
+    let mut bytes_in_flight = 0;
+    let mut pace = Pace::default();
+    for read in reads {
+        pace.step().await;
+        let (partition, outcome) = match read_offsets(partitions, read, watches.next().flatten()) {
+            Ok((partition, outcome)) if needs_log(&partition, read, &outcome) => {
+                (partition, outcome)
+            }
+            known => {
+                outcomes.push(known.map_or_else(ReadOutcome::refused, |(_, outcome)| outcome));
+                continue;
+            }
+        };
+        let bytes_left = limit.bytes_max - planned_bytes;
+        let wanted = wanted_bytes(&partition, read);
+        let share = ReadLimit {
+            bytes_max: wanted.min(bytes_left),
+            at_least_one: false,
+        };
+        planned_bytes += share.bytes_max;
+        bytes_in_flight += share.bytes_max.max(CHUNK_BYTES);
+        let is_last = planned_bytes == limit.bytes_max
+            || bytes_in_flight >= partition.log.reader().bytes_in_flight_max();
+        let index = outcomes.len();
+        outcomes.push(ReadOutcome::refused(ErrorCode::UnknownServerError));
+        round.push(async move {
+            let outcome = read_records(partitions, &partition, read, share, outcome).await;
+            let outcome = outcome.unwrap_or_else(ReadOutcome::refused);
+            let is_full = wanted > bytes_left && fills_response(read, bytes_left, &outcome);
+            (index, outcome, is_full)
+        });
+        if is_last {
+            break;
+        }
+    }
+    for (index, outcome, is_full) in join_all(round).await {
+        limit = limit.after(if is_full { usize::MAX } else { outcome.bytes() });
+        outcomes[index] = outcome;
+    }
+    limit
+}
+
+/// The share of a response that a read could use.
+fn wanted_bytes<I: Io>(partition: &Partition<I>, read: &PartitionRead) -> usize {
+    let from = Offset(read.offset);
+    let is_local = (partition.log_start()..partition.log_end()).contains(&from);
+    // Reads skip the empty batches of compacted logs and copies, and may end in a later segment.
+    let config = partition.log.config();
+    if !is_local || config.compaction.is_some() || config.is_mirrored {
+        return read.bytes_max.min(READ_BYTES_MAX);
+    }
+    // The journal may have more.
+    let readable = partition.log.reader().readable_bytes(from);
+    read.bytes_max
+        .min(readable.clamp(CHUNK_BYTES, READ_BYTES_MAX))
+}
+
+/// Whether the response's limit has cut this read. Later partitions are then left for the next
+/// fetch, because each would read from the disk only to find that its batch does not fit.
+fn fills_response(read: &PartitionRead, bytes_left: usize, outcome: &ReadOutcome) -> bool {
+    outcome.cut && !outcome.starved && bytes_left < read.bytes_max
 }
 
 /// The partition, and its outcome without records.
