@@ -1,5 +1,7 @@
 //! Fetches and searches of many partitions whose records are only on a slow disk.
 
+use std::ops::Range;
+
 use dataplane::io::Io;
 use millrace_tests::sim::{CrashKind, SimIo};
 use wire::messages::AnyRequest;
@@ -38,9 +40,9 @@ impl Rig {
         Rig { world, io }
     }
 
-    /// The record bytes of each of the first `partitions`.
-    fn fetch(&self, partitions: i32, max_bytes: i32) -> Vec<usize> {
-        let named = Vec::from_iter((0..partitions).map(|partition| FetchPartition {
+    /// The record bytes of each partition.
+    fn fetch(&self, partitions: Range<i32>, max_bytes: i32) -> Vec<usize> {
+        let named = Vec::from_iter(partitions.clone().map(|partition| FetchPartition {
             partition,
             partition_max_bytes: 1 << 20,
             ..Default::default()
@@ -59,16 +61,16 @@ impl Rig {
         let mut reader = answer_reader(&bytes, ApiKey::Fetch, FETCH_VERSION);
         let response = FetchResponse::decode(&mut reader, FETCH_VERSION).unwrap();
         let listed = response.responses.iter().flat_map(|it| it.partitions);
-        let sizes = (0..).zip(listed).map(|(partition, data)| {
+        let sizes = partitions.zip(listed).map(|(partition, data)| {
             assert_eq!((data.partition_index, data.error_code), (partition, 0));
             data.records.unwrap_or_default().len()
         });
         sizes.collect()
     }
 
-    /// The first offset of each of the first `partitions`, found by time.
-    fn search(&self, partitions: i32) -> Vec<i64> {
-        let named = Vec::from_iter((0..partitions).map(|partition_index| ListOffsetsPartition {
+    /// The first offset of each partition, found by time.
+    fn search(&self, partitions: Range<i32>) -> Vec<i64> {
+        let named = Vec::from_iter(partitions.map(|partition_index| ListOffsetsPartition {
             partition_index,
             timestamp: 1,
             ..Default::default()
@@ -101,39 +103,40 @@ impl Rig {
     }
 }
 
-/// Simulated time, on a new broker.
-fn nanos_of(work: impl Fn(&Rig)) -> u64 {
-    let rig = Rig::new();
-    let start = rig.io.now();
-    work(&rig);
-    rig.io.now().nanos_since(start)
+/// Compares the simulated time of one request for all partitions with that of one for each.
+fn assert_overlaps(request: impl Fn(&Rig, Range<i32>)) {
+    let [serial, together] = [1, PARTITIONS].map(|step| {
+        let rig = Rig::new();
+        let start = rig.io.now();
+        for first in (0..PARTITIONS).step_by(step as usize) {
+            request(&rig, first..first + step);
+        }
+        rig.io.now().nanos_since(start)
+    });
+    assert!(4 * together < serial, "{together} against {serial}");
 }
 
 #[test]
 fn a_fetch_reads_its_partitions_at_once() {
-    let [one, all] = [1, PARTITIONS].map(|partitions| {
-        nanos_of(|rig| {
-            let sizes = rig.fetch(partitions, i32::MAX);
-            assert_eq!(sizes.len(), partitions as usize);
-            assert!(sizes.iter().all(|it| *it > RECORD_BYTES), "{sizes:?}");
-        })
+    assert_overlaps(|rig, partitions| {
+        let sizes = rig.fetch(partitions.clone(), i32::MAX);
+        assert_eq!(sizes.len(), partitions.len());
+        assert!(sizes.iter().all(|it| *it > RECORD_BYTES), "{sizes:?}");
     });
-    assert!(all < 16 * one, "{all} against {one}");
 }
 
 #[test]
 fn a_search_by_time_reads_its_partitions_at_once() {
-    let [one, all] = [1, PARTITIONS].map(|partitions| {
-        nanos_of(|rig| assert_eq!(rig.search(partitions), vec![0; partitions as usize]))
+    assert_overlaps(|rig, partitions| {
+        assert_eq!(rig.search(partitions.clone()), vec![0; partitions.len()])
     });
-    assert!(all < 16 * one, "{all} against {one}");
 }
 
 #[test]
 fn a_full_response_keeps_its_limit_and_reads_no_further_partition() {
     let rig = Rig::new();
     let before = rig.disk_reads();
-    let sizes = rig.fetch(PARTITIONS, 35_000);
+    let sizes = rig.fetch(0..PARTITIONS, 35_000);
     let with_records = sizes.iter().take_while(|it| **it > 0).count();
     assert_eq!((with_records, sizes.len()), (3, PARTITIONS as usize));
     assert!(sizes.iter().sum::<usize>() <= 35_000);

@@ -139,12 +139,11 @@ pub async fn read_one<I: Io>(
 pub async fn read_and_watch<I: Io>(
     partitions: &Partitions<I>,
     reads: &[PartitionRead],
-    watches: Vec<Option<Watch>>,
+    mut watches: Vec<Option<Watch>>,
     mut limit: ReadLimit,
 ) -> Vec<ReadOutcome> {
     limit.bytes_max = limit.bytes_max.min(partitions.answer_memory.share());
     let mut outcomes = Vec::with_capacity(reads.len());
-    let mut watches = watches.into_iter();
     let mut pace = Pace::default();
     // Reads from memory are cheapest one after the other.
     let mut has_waited = false;
@@ -168,13 +167,17 @@ pub async fn read_and_watch<I: Io>(
                 window.map(|it| partitions.readable_here(it.key, &it.readable).ok()),
             );
         }
-        let outcome = match read_offsets(partitions, read, watches.next().flatten()) {
+        let outcome = match read_offsets(partitions, read, take_watch(&mut watches, index)) {
             Ok((partition, outcome)) if needs_log(&partition, read, &outcome) => {
                 let mut reading = pin!(read_records(partitions, &partition, read, limit, outcome));
                 if let Some(outcome) = poll_immediate(&mut reading).await {
                     outcome
                 } else {
                     has_waited = true;
+                    if !limit.at_least_one && limit.bytes_max > 0 {
+                        // A round begins with this read. The chunks that it asked for keep loading.
+                        continue;
+                    }
                     let outcome = reading.await;
                     if outcome
                         .as_ref()
@@ -201,7 +204,7 @@ pub async fn read_and_watch<I: Io>(
 async fn read_round<I: Io>(
     partitions: &Partitions<I>,
     reads: &[PartitionRead],
-    watches: &mut impl Iterator<Item = Option<Watch>>,
+    watches: &mut [Option<Watch>],
     mut limit: ReadLimit,
     outcomes: &mut Vec<ReadOutcome>,
 ) -> ReadLimit {
@@ -212,7 +215,9 @@ async fn read_round<I: Io>(
     let mut pace = Pace::default();
     for read in reads {
         pace.step().await;
-        let (partition, outcome) = match read_offsets(partitions, read, watches.next().flatten()) {
+        let index = outcomes.len();
+        let (partition, outcome) = match read_offsets(partitions, read, take_watch(watches, index))
+        {
             Ok((partition, outcome)) if needs_log(&partition, read, &outcome) => {
                 (partition, outcome)
             }
@@ -231,7 +236,6 @@ async fn read_round<I: Io>(
         bytes_in_flight += share.bytes_max.max(CHUNK_BYTES);
         let is_last = planned_bytes == limit.bytes_max
             || bytes_in_flight >= partition.log.reader().bytes_in_flight_max();
-        let index = outcomes.len();
         outcomes.push(ReadOutcome::refused(ErrorCode::UnknownServerError));
         round.push(async move {
             let outcome = read_records(partitions, &partition, read, share, outcome).await;
@@ -248,6 +252,11 @@ async fn read_round<I: Io>(
         outcomes[index] = outcome;
     }
     limit
+}
+
+#[inline]
+fn take_watch(watches: &mut [Option<Watch>], index: usize) -> Option<Watch> {
+    watches.get_mut(index)?.take()
 }
 
 /// The share of a response that a read could use.
