@@ -435,13 +435,13 @@ impl<I: Io> Copier<'_, I> {
         let range = Offset(offsets.start)..Offset(offsets.end);
         let epochs = self.partition.log().epochs();
         let mut failure = None;
-        let mut objects = pin!(upload_until(
+        let mut objects = Box::pin(upload_until(
             tier,
             &self.source,
             &directory,
             editor.sequence(),
             range,
-            deadline
+            deadline,
         ));
         while failure.is_none()
             && let Some(object) = objects.next().await
@@ -452,6 +452,8 @@ impl<I: Io> Copier<'_, I> {
                 Err(UploadError::Store(error)) => failure = Some(error.into()),
             }
         }
+        // Its unfinished reads may be queued for the log's lock, and would block those behind them.
+        drop(objects);
         let end = editor.end().0;
         if let Some(obstacle) = failure.take_if(|_| end <= offsets.start) {
             return Err(obstacle);

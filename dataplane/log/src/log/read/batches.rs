@@ -1,4 +1,4 @@
-//! Reads whole batches: recent ones from the tail's memory, older ones from chunks of the file.
+//! Reads whole batches: recent ones from the journal or the tail, older ones from chunks of the file.
 //!
 //! A read covers one segment. The sparse index and a walk over batch headers find its start; a few remembered places spare a reader
 //! that goes on where its last read ended both, and have the next chunks read ahead for it. Every batch that comes from disk is
