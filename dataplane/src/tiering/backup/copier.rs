@@ -2,7 +2,6 @@
 //! merge pieces, so a copy loses what retention and compaction have removed.
 
 use std::ops::Range;
-use std::pin::pin;
 use std::rc::Rc;
 
 use control_api::share::PartitionId;

@@ -16,9 +16,11 @@ use crate::task::event::Event;
 use crate::task::pace::Pace;
 use crate::task::select;
 use control_api::ids::BrokerId;
-use futures::future::{join_all, poll_immediate};
+use futures::future::join_all;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
+use std::task::Poll;
 use wire::ErrorCode;
 use wire::messages::fetch::AbortedTransaction;
 
@@ -167,32 +169,32 @@ pub async fn read_and_watch<I: Io>(
                 window.map(|it| partitions.readable_here(it.key, &it.readable).ok()),
             );
         }
-        let outcome = match read_offsets(partitions, read, take_watch(&mut watches, index)) {
+        match read_offsets(partitions, read, take_watch(&mut watches, index)) {
             Ok((partition, outcome)) if needs_log(&partition, read, &outcome) => {
                 let mut reading = pin!(read_records(partitions, &partition, read, limit, outcome));
-                if let Some(outcome) = poll_immediate(&mut reading).await {
-                    outcome
-                } else {
+                // It pushes the outcome itself, because each move of one costs a dozen instructions.
+                let try_now = poll_fn(|context| {
+                    let Poll::Ready(outcome) = reading.as_mut().poll(context) else {
+                        return Poll::Ready(false);
+                    };
+                    outcomes.push(outcome.unwrap_or_else(ReadOutcome::refused));
+                    Poll::Ready(true)
+                });
+                if !try_now.await {
                     has_waited = true;
                     if !limit.at_least_one && limit.bytes_max > 0 {
                         // A round begins with this read. The chunks that it asked for keep loading.
                         continue;
                     }
-                    let outcome = reading.await;
-                    if outcome
-                        .as_ref()
-                        .is_ok_and(|it| fills_response(read, limit.bytes_max, it))
-                    {
+                    outcomes.push(reading.await.unwrap_or_else(ReadOutcome::refused));
+                    if fills_response(read, limit.bytes_max, &outcomes[index]) {
                         limit.bytes_max = 0;
                     }
-                    outcome
                 }
+                limit = limit.after(outcomes[index].bytes());
             }
-            known => known.map(|(_, outcome)| outcome),
-        };
-        let outcome = outcome.unwrap_or_else(ReadOutcome::refused);
-        limit = limit.after(outcome.bytes());
-        outcomes.push(outcome);
+            known => outcomes.push(known.map_or_else(ReadOutcome::refused, |(_, outcome)| outcome)),
+        }
     }
     if partitions.cut_gate.is_closed() && outcomes.iter().any(|it| it.bytes() > 0) {
         Box::pin(partitions.cut_gate.pass(&partitions.io)).await;
