@@ -73,7 +73,7 @@ pub(crate) async fn handle<I: Io>(
             } else if !ISOLATION_LEVELS.contains(&request.isolation_level) {
                 Err(ErrorCode::UnknownServerError)
             } else {
-                let is_search = matches!(partition.timestamp, 0.. | OffsetQuery::MAX_TIMESTAMP);
+                let is_search = OffsetQuery::is_search(partition.timestamp);
                 if let Some(route) = route.as_ref().filter(|_| is_search) {
                     searches.push(Search {
                         topic_index: listed.len(),

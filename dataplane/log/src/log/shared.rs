@@ -25,8 +25,6 @@ use crate::task::log_limit::LogLimit;
 
 /// Each holds one read in memory.
 const RETRY_LOOKUPS_AT_ONCE: usize = 4;
-/// Searches by time. Each holds a chunk or a batch.
-const SEARCHES_AT_ONCE: usize = 16;
 
 pub struct LogShared {
     pub producers: Rc<ProducerBudget>,
@@ -48,7 +46,6 @@ pub struct LogShared {
     pub(crate) synced_segments: RefCell<SyncedSegments>,
     pub(crate) deletions: LocalSemaphore,
     pub(crate) retry_lookups: LocalSemaphore,
-    pub(crate) searches: LocalSemaphore,
     pub(crate) lookup_warnings: LogLimit,
     pub(crate) stores_evictions: Cell<bool>,
     pub(crate) rolls: RollSchedule,
@@ -110,7 +107,6 @@ impl LogShared {
             synced_segments: RefCell::default(),
             deletions: semaphore(DELETIONS_AT_ONCE),
             retry_lookups: semaphore(RETRY_LOOKUPS_AT_ONCE),
-            searches: semaphore(SEARCHES_AT_ONCE),
             lookup_warnings: LogLimit::default(),
             stores_evictions: Cell::new(false),
             rolls: RollSchedule::default(),

@@ -19,11 +19,15 @@ use crate::partition::placement::routes::{PartitionKey, Place, Readable, Routes,
 use crate::partition::reading::response_memory::AnswerMemory;
 use crate::partition::{EpochEnd, EpochQuery, ListedOffset, OffsetQuery, Partition};
 use crate::partition::{errors, reading::remote_offsets};
+use crate::task::lock::{LocalSemaphore, semaphore};
 use crate::task::select;
 use control_api::ids::TopicId;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use wire::{Batch, ErrorCode};
+
+/// Searches by time in the local logs of a shard. Each holds a chunk or a batch.
+const SEARCHES_AT_ONCE: usize = 16;
 
 pub struct Partitions<I: Io> {
     pub io: I,
@@ -34,6 +38,7 @@ pub struct Partitions<I: Io> {
     pub remote: RemoteTier<I>,
     pub tier_inbox: TierInbox,
     pub(crate) inspector: Inspector,
+    searches: LocalSemaphore,
     pub linger: Linger,
     pub min_isr: MinIsr,
     pub move_gate: MoveGate,
@@ -76,6 +81,7 @@ impl<I: Io> Partitions<I> {
             tier_inbox: TierInbox::default(),
             uncommitted_deletions: Rc::default(),
             inspector: Inspector::default(),
+            searches: semaphore(SEARCHES_AT_ONCE),
             linger: Linger::default(),
             min_isr: MinIsr::default(),
             move_gate: MoveGate::default(),
@@ -161,6 +167,14 @@ impl<I: Io> Partitions<I> {
         key: PartitionKey,
         query: OffsetQuery,
     ) -> Result<ListedOffset, ErrorCode> {
+        let is_local_search = OffsetQuery::is_search(query.timestamp)
+            && self.held_here(key)?.tiering().remote().is_none();
+        // The checks follow the wait, during which the partition may move or get another leader.
+        let _permit = if is_local_search {
+            Some(self.searches.acquire(1).await)
+        } else {
+            None
+        };
         let partition = self.held_here(key)?;
         errors::check_leader_epoch(query.current_leader_epoch, partition.leader_epoch())?;
         if let Some(remote) = partition.tiering().remote() {

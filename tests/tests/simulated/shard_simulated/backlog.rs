@@ -22,8 +22,12 @@ struct Rig {
 }
 
 impl Rig {
-    /// Each partition has one record.
     fn new() -> Rig {
+        Rig::with_records(|_| RECORD_BYTES)
+    }
+
+    /// Each partition has one record.
+    fn with_records(bytes_of: impl Fn(i32) -> usize) -> Rig {
         let mut world = World::with_tails(control::with_topic(TOPIC, PARTITIONS), 1, 1, 512);
         world.is_busy = false;
         let io = world.simulation.boot("clients");
@@ -31,7 +35,8 @@ impl Rig {
         world.pass(&io, 15_000);
         let mut producer = Client::new(io.clone());
         for partition in 0..PARTITIONS {
-            world.run(&io, producer.produce(TOPIC, partition, &[7; RECORD_BYTES]));
+            let value = vec![7; bytes_of(partition)];
+            world.run(&io, producer.produce(TOPIC, partition, &value));
         }
         world.simulation.crash("broker", CrashKind::PowerLost);
         world.boot();
@@ -141,4 +146,13 @@ fn a_full_response_keeps_its_limit_and_reads_no_further_partition() {
     assert_eq!((with_records, sizes.len()), (3, PARTITIONS as usize));
     assert!(sizes.iter().sum::<usize>() <= 35_000);
     assert_eq!(rig.disk_reads() - before, 4);
+}
+
+#[test]
+fn what_small_partitions_leave_of_their_shares_goes_to_a_large_batch() {
+    for large in 1..8 {
+        let rig = Rig::with_records(|it| if it == large { 300_000 } else { 100 });
+        let sizes = rig.fetch(0..PARTITIONS, 1 << 20);
+        assert!(sizes.iter().all(|it| *it > 0), "{sizes:?}");
+    }
 }

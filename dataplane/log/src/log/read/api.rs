@@ -54,13 +54,11 @@ impl<'a, I: Io> LogReader<'a, I> {
         timestamp: i64,
     ) -> Result<Option<FoundRecord>, ReadError> {
         let reader = self.reader;
-        let _permit = reader.state.shared.searches.acquire(1).await;
         (reader.despite_swaps(|| reader.offset_for_timestamp(timestamp))).await
     }
 
     pub async fn max_timestamp(self) -> Result<Option<FoundRecord>, ReadError> {
         let reader = self.reader;
-        let _permit = reader.state.shared.searches.acquire(1).await;
         reader.despite_swaps(|| reader.max_timestamp()).await
     }
 

@@ -187,7 +187,7 @@ pub async fn read_and_watch<I: Io>(
                         continue;
                     }
                     outcomes.push(reading.await.unwrap_or_else(ReadOutcome::refused));
-                    if fills_response(read, limit.bytes_max, &outcomes[index]) {
+                    if fills_response(&partition, read, limit, &outcomes[index]) {
                         limit.bytes_max = 0;
                     }
                 }
@@ -241,15 +241,25 @@ async fn read_round<I: Io>(
         outcomes.push(ReadOutcome::refused(ErrorCode::UnknownServerError));
         round.push(async move {
             let outcome = read_records(partitions, &partition, read, share, outcome).await;
-            let outcome = outcome.unwrap_or_else(ReadOutcome::refused);
-            let is_full = wanted > bytes_left && fills_response(read, bytes_left, &outcome);
-            (index, outcome, is_full)
+            (
+                index,
+                partition,
+                read,
+                wanted > bytes_left,
+                outcome.unwrap_or_else(ReadOutcome::refused),
+            )
         });
         if is_last {
             break;
         }
     }
-    for (index, outcome, is_full) in join_all(round).await {
+    for (index, partition, read, is_short, outcome) in join_all(round).await {
+        if is_short && outcome.cut && limit.bytes_max >= wanted_bytes(&partition, read) {
+            // The others have left more than was planned, so the next round repeats this last read.
+            outcomes.truncate(index);
+            break;
+        }
+        let is_full = is_short && fills_response(&partition, read, limit, &outcome);
         limit = limit.after(if is_full { usize::MAX } else { outcome.bytes() });
         outcomes[index] = outcome;
     }
@@ -278,8 +288,14 @@ fn wanted_bytes<I: Io>(partition: &Partition<I>, read: &PartitionRead) -> usize 
 
 /// Whether the response's limit has cut this read. Later partitions are then left for the next
 /// fetch, because each would read from the disk only to find that its batch does not fit.
-fn fills_response(read: &PartitionRead, bytes_left: usize, outcome: &ReadOutcome) -> bool {
-    outcome.cut && !outcome.starved && bytes_left < read.bytes_max
+fn fills_response<I: Io>(
+    partition: &Partition<I>,
+    read: &PartitionRead,
+    limit: ReadLimit,
+    outcome: &ReadOutcome,
+) -> bool {
+    let is_local = Offset(read.offset) >= partition.log_start();
+    is_local && outcome.cut && !outcome.starved && limit.bytes_max < wanted_bytes(partition, read)
 }
 
 /// The partition, and its outcome without records.

@@ -41,6 +41,11 @@ pub struct OffsetQuery {
 }
 
 impl OffsetQuery {
+    /// Whether this timestamp makes the broker search the records.
+    pub fn is_search(timestamp: i64) -> bool {
+        matches!(timestamp, 0.. | OffsetQuery::MAX_TIMESTAMP)
+    }
+
     /// The questions that a timestamp below zero stands for (KIP-79, KIP-734, KIP-405, KIP-1005).
     pub const LATEST: i64 = -1;
     pub const EARLIEST: i64 = -2;
