@@ -14,6 +14,8 @@ RECORDINGS = ROOT / "tests/golden/releases"
 RELEASES = sorted(path.stem for path in RECORDINGS.glob("*.txt"))
 CONTROLLERS, BROKERS = 3, 2
 SECONDS_MAX = 60
+# Their archives are below feature level 11, and have a topic that allows unclean elections.
+UNCLEAN_ELECTIONS = ("95020d4", "bb3ee3d")
 
 
 class ReleaseCluster(Launcher):
@@ -43,6 +45,21 @@ class ReleaseCluster(Launcher):
                 if (kind, number) not in self.processes:
                     self.start(kind, number, *flags)
         wait_until(lambda: all(self.is_ready(*member) for member in self.processes), "every process to be ready")
+
+    def start_archive(self, release: str) -> None:
+        """Starts a release's archive, and waits until all processes are ready."""
+        if release in UNCLEAN_ELECTIONS:
+            # Both brokers must register before either is unfenced. If broker 2 is unfenced first, it
+            # wins an unclean election, which `status` rightly reports as a loss.
+            for number in range(1, self.controllers + 1):
+                self.start("controller", number)
+            self.start("broker", 2)
+            log = self.logs / "broker-2.log"
+            wait_until(lambda: "registered with the controller" in log.read_text(), "broker 2 to register")
+            self.stop("broker", 2)
+            self.start("broker", 1)
+            wait_until(lambda: self.is_ready("broker", 1), "broker 1 to be ready")
+        self.start_all()
 
     def stop(self, kind: str, number: int, how: signal.Signals = signal.SIGTERM) -> None:
         self.kill(kind, number, how)

@@ -227,7 +227,7 @@ def test_a_users_topic_of_that_name_stays_an_ordinary_topic(tmp_path):
     """Only early releases let users create it."""
     unpack("95020d4", tmp_path)
     with ReleaseCluster(current_programs(), tmp_path) as cluster:
-        cluster.start_all()
+        cluster.start_archive("95020d4")
         wait_healthy(cluster)
         cluster.ask("features", "--raise", cluster.ask("features")[0]["supports"].split()[-1])
         offsets = Offsets(cluster.bootstrap)

@@ -45,7 +45,7 @@ def check_the_reserved_topic_can_only_be_deleted(cluster):
 def test_the_data_of_a_release_opens_and_survives_raising_the_level(release, tmp_path):
     expected = unpack(release, tmp_path)
     with ReleaseCluster(current_programs(), tmp_path) as cluster:
-        cluster.start_all()
+        cluster.start_archive(release)
         wait_healthy(cluster)
         assert contents(cluster) == expected
         with Connection(cluster) as connection:
