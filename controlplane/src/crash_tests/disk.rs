@@ -1,6 +1,6 @@
 //! What a process asked of its disk, as `strace` saw it, and the images that a loss of power may leave.
 //!
-//! A disk may forget what was not flushed in any order: of a file's sectors any may hold zeros, whether its length was stored or not,
+//! A disk may forget what was not flushed in any order: of a file's sectors any may hold zeros or an earlier version, whether its length was stored or not,
 //! and of the changes of names in a directory any may be lost. Beside that there are the images that a disk leaves which keeps to
 //! the order.
 
@@ -17,8 +17,8 @@ pub(super) enum Change {
     MakeDirectory(PathBuf),
     Create(PathBuf),
     Truncate(PathBuf, usize),
-    /// At the end of the file, as all of ours are.
-    Write(PathBuf, Vec<u8>),
+    /// At an offset, or else at the end of the file.
+    Write(PathBuf, Option<usize>, Vec<u8>),
     Rename(PathBuf, PathBuf),
     Remove(PathBuf),
     Flush(PathBuf),
@@ -127,7 +127,12 @@ impl Reader {
             ("openat", _, [path]) => self.open(path, arguments),
             ("write" | "writev" | "pwrite64", Some(path), _) => {
                 let bytes = strings(arguments, '"', '"').flatten().collect();
-                self.changes.push(Change::Write(path, bytes));
+                let offset = (name == "pwrite64").then(|| {
+                    let last = arguments.split(", ").nth(3).unwrap_or_default();
+                    let digits = last.split([')', ' ']).next().unwrap_or_default();
+                    digits.parse().expect("an offset")
+                });
+                self.changes.push(Change::Write(path, offset, bytes));
             }
             ("ftruncate", Some(path), _) => {
                 let length = arguments.split([',', ')']).nth(1).unwrap_or_default();
@@ -205,9 +210,14 @@ struct File {
 
 #[derive(Clone)]
 enum Unflushed {
-    /// At the end of the file.
-    Write(Vec<u8>),
+    Write(Option<usize>, Vec<u8>),
     Cut(usize),
+}
+
+fn write(file: &mut Vec<u8>, offset: Option<usize>, bytes: &[u8]) {
+    let start = offset.unwrap_or(file.len());
+    file.resize(file.len().max(start + bytes.len()), 0);
+    file[start..start + bytes.len()].copy_from_slice(bytes);
 }
 
 impl File {
@@ -221,21 +231,23 @@ impl File {
 
     /// What was written and not flushed, without any of its sectors. Each may have been stored when it was less full than at the end.
     fn with_lost_sectors(&self, draw: &mut Draw) -> Vec<u8> {
-        let mut bytes = self.in_order(Loss::Nothing, draw);
-        let mut ends = vec![self.flushed.len()];
+        let mut bytes = self.flushed.clone();
+        let mut versions = vec![bytes.clone()];
         for change in &self.unflushed {
-            if let (Unflushed::Write(written), Some(end)) = (change, ends.last()) {
-                ends.push(end + written.len());
+            if let Unflushed::Write(offset, written) = change {
+                write(&mut bytes, *offset, written);
+                versions.push(bytes.clone());
             }
         }
-        for start in (0..bytes.len()).step_by(SECTOR_BYTES) {
-            let end = bytes.len().min(start + SECTOR_BYTES);
-            let stored = ends[draw.below(ends.len() as u64) as usize];
-            if end > self.flushed.len() && draw.below(2) == 0 {
-                bytes[stored.clamp(start, end)..end].fill(0);
+        for (number, sector) in bytes.chunks_mut(SECTOR_BYTES).enumerate() {
+            let version = &versions[draw.below(versions.len() as u64) as usize];
+            if draw.below(2) == 0 {
+                let stored = version.chunks(SECTOR_BYTES).nth(number).unwrap_or_default();
+                sector.fill(0);
+                sector[..stored.len()].copy_from_slice(stored);
             }
         }
-        let short = ends[draw.below(ends.len() as u64) as usize];
+        let short = versions[draw.below(versions.len() as u64) as usize].len();
         if draw.below(2) == 0 {
             bytes.truncate(short);
         }
@@ -256,8 +268,10 @@ impl File {
             match change {
                 Unflushed::Cut(length) if number < kept => bytes.truncate(*length),
                 Unflushed::Cut(_) => {}
-                Unflushed::Write(written) if number < kept => bytes.extend(written),
-                Unflushed::Write(written) => {
+                Unflushed::Write(offset, written) if number < kept => {
+                    write(&mut bytes, *offset, written);
+                }
+                Unflushed::Write(offset, written) => {
                     let part = match loss {
                         Loss::Nothing | Loss::Everything | Loss::Contents => 0,
                         Loss::Halves => written.len() / 2,
@@ -265,7 +279,7 @@ impl File {
                             draw.below(written.len() as u64 + 1) as usize
                         }
                     };
-                    bytes.extend(&written[..part]);
+                    write(&mut bytes, *offset, &written[..part]);
                 }
             }
         }
@@ -343,11 +357,12 @@ impl Record {
                 Change::Rename(path, _) | Change::Remove(path) => renamed = number(path),
                 Change::MakeDirectory(_) => renamed = Some(0),
                 // One that was removed may still be open; nobody will find it.
-                Change::Write(path, _) | Change::Truncate(path, _) | Change::Flush(path)
+                Change::Write(path, ..) | Change::Truncate(path, _) | Change::Flush(path)
                     if number(path).is_none() => {}
-                Change::Write(path, bytes) => {
+                Change::Write(path, offset, bytes) => {
                     let file = &mut files[number(path).expect("it has a name")];
-                    file.unflushed.push(Unflushed::Write(bytes.clone()));
+                    file.unflushed
+                        .push(Unflushed::Write(*offset, bytes.clone()));
                 }
                 Change::Truncate(path, length) => {
                     let file = &mut files[number(path).expect("it has a name")];

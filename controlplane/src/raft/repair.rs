@@ -1,4 +1,4 @@
-//! Puts right what a loss of power may leave of a log's files and `raft-log` does not open. `LogStore` calls it before each opening.
+//! Puts right what a loss of power may leave of a log's files, before each opening.
 //!
 //! ```text
 //! r-0 | r-1 | r-2 | r-3 | r-4 ->      each file goes on where the one before ends, and begins with the state up to there
@@ -8,26 +8,26 @@
 //! - Of the first files, which are removed once everything in them is purged, any may be there again. They are removed once more
 //!   if the file behind the gap shows that all before it was purged, since a purge is flushed before a file is removed.
 //! - In the last file with anything in it, any sectors behind the last flush hold zeros. It ends with the last record before them:
-//!   what was flushed lies before.
+//!   what was flushed lies before. The zeros that were written ahead of the records are removed in the same way.
 //!
 //! Whatever else is wrong no loss of power leaves. It is an error, of one line, and nothing is touched: it might be what was answered for.
 
-use super::log::StoredId;
+use super::log_format::{StoredId, damaged};
 use codeq::Decode;
 use raft_log::chunked_wal::Config;
 use raft_log::{ChunkId, RaftLogAction, RaftLogRecord, Types};
 use std::fs::{self, OpenOptions};
 use std::io;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The least that a disk writes whole. A file system's pages are whole numbers of it.
 const SECTOR_BYTES: usize = 512;
 
-struct LogFile {
-    path: PathBuf,
+pub(super) struct LogFile {
+    pub(super) path: PathBuf,
     /// Its place in the log, which is its name.
-    start: u64,
+    pub(super) start: u64,
     bytes: u64,
 }
 
@@ -44,7 +44,6 @@ pub(super) fn mend<T: Types<LogId = StoredId>>(config: &Config) -> io::Result<()
         let whole = whole_records::<T>(last)?;
         if whole > 0 {
             if whole < last.bytes {
-                tracing::warn!(file = %last.path.display(), from = last.bytes, to = whole, "truncating a torn, unflushed write at the end of the Raft log");
                 cut(last, whole)?;
             }
             break;
@@ -72,7 +71,7 @@ pub(super) fn mend<T: Types<LogId = StoredId>>(config: &Config) -> io::Result<()
 }
 
 /// In the order of the log.
-fn files(config: &Config) -> io::Result<Vec<LogFile>> {
+pub(super) fn files(config: &Config) -> io::Result<Vec<LogFile>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(&config.dir)? {
         let entry = entry?;
@@ -94,25 +93,20 @@ fn files(config: &Config) -> io::Result<Vec<LogFile>> {
 /// How many bytes at the beginning of the log's last file are whole records, if a loss of power explains the rest.
 fn whole_records<T: Types>(file: &LogFile) -> io::Result<u64> {
     let bytes = fs::read(&file.path)?;
+    let zeros = bytes.iter().rev().take_while(|byte| **byte == 0).count();
     let mut rest = &bytes[..];
-    while !rest.is_empty() {
+    while rest.len() > zeros {
         let start = bytes.len() - rest.len();
-        match RaftLogRecord::<T>::decode(&mut rest) {
-            Ok(_) => {}
-            Err(error) => {
-                let record = start..bytes.len() - rest.len();
-                let ends_too_soon = error.kind() == io::ErrorKind::UnexpectedEof;
-                if ends_too_soon || has_lost_sector(&bytes, record) {
-                    return Ok(start as u64);
-                }
-                return Err(damaged(format!(
-                    "{} is corrupt at byte {start}: {error}",
-                    file.path.display()
-                )));
+        if let Err(error) = RaftLogRecord::<T>::decode(&mut rest) {
+            let ends_too_soon = error.kind() == io::ErrorKind::UnexpectedEof || rest.len() < zeros;
+            if !ends_too_soon && !has_lost_sector(&bytes, start..bytes.len() - rest.len()) {
+                return Err(corrupt(&file.path, start, &error));
             }
+            tracing::warn!(file = %file.path.display(), from = bytes.len() - zeros, to = start, "truncating a torn, unflushed write at the end of the Raft log");
+            return Ok(start as u64);
         }
     }
-    Ok(file.bytes)
+    Ok((bytes.len() - rest.len()) as u64)
 }
 
 /// Whether a sector of the record holds nothing but zeros, from the record's beginning on. What was written with the record or after
@@ -171,6 +165,7 @@ fn remove(config: &Config, files: &[LogFile]) -> io::Result<()> {
     config.sync_dir()
 }
 
-fn damaged(why: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why)
+pub(super) fn corrupt(path: &Path, offset: usize, error: &io::Error) -> io::Error {
+    let path = path.display();
+    damaged(format!("{path} is corrupt at byte {offset}: {error}"))
 }

@@ -314,3 +314,79 @@ async fn a_sector_that_was_not_flushed_costs_what_follows_and_nothing_before() {
         assert_eq!(indexes(&mut log).await.len(), 50);
     }
 }
+
+/// A flush that changes the file's length waits for a commit of the file system too.
+#[tokio::test]
+async fn small_appends_leave_the_length_of_the_file_alone() {
+    let directory = TestDirectory::new();
+    let mut log = LogStore::open(directory.path()).unwrap();
+    let mut lengths = std::collections::BTreeSet::new();
+    for index in 0..100 {
+        append(&mut log, index..index + 1).await;
+        log.save_committed(Some(id(index))).await.unwrap();
+        lengths.insert(fs::metadata(tail(&directory)).unwrap().len());
+    }
+    assert_eq!(lengths.len(), 1, "{lengths:?}");
+}
+
+/// The files as a kill leaves them, with their zeros.
+fn copy_of_running(directory: &TestDirectory) -> TestDirectory {
+    let copy = TestDirectory::new();
+    for (path, bytes) in wal_files(directory) {
+        fs::write(copy.path().join(path.file_name().unwrap()), bytes).unwrap();
+    }
+    copy
+}
+
+#[tokio::test]
+async fn zeros_at_the_end_hide_no_damage_and_are_not_listed() {
+    let directory = TestDirectory::new();
+    let mut log = LogStore::open(directory.path()).unwrap();
+    append(&mut log, 0..10).await;
+    let killed = copy_of_running(&directory);
+    let mut listed = Vec::new();
+    super::read_records(killed.path(), |record| {
+        listed.push(record);
+        Ok(())
+    })
+    .unwrap();
+    assert_eq!(listed.len(), 11, "a checkpoint and the entries: {listed:?}");
+
+    let mut bytes = fs::read(tail(&killed)).unwrap();
+    let in_last_entry = bytes.iter().rposition(|byte| *byte != 0).unwrap() - 50;
+    bytes[in_last_entry] ^= 1;
+    fs::write(tail(&killed), bytes).unwrap();
+    let error = LogStore::open(killed.path()).err().unwrap();
+    assert!(error.to_string().contains("is corrupt at byte"), "{error}");
+}
+
+/// Release 0.4.0 reads its logs with that crate, and a cluster may go back to it.
+#[tokio::test]
+async fn entries_beyond_the_cache_are_read_from_files_that_the_crate_raft_log_opens() {
+    use super::log_format::LogTypes;
+
+    let directory = TestDirectory::new();
+    let mut log = LogStore::open_sized(directory.path(), 500).unwrap();
+    append(&mut log, 0..200).await;
+    log.truncate_after(Some(id(149))).await.unwrap();
+    log.purge(id(19)).await.unwrap();
+    append(&mut log, 150..160).await;
+    let expected = Vec::from_iter((20..160).map(|index| command(entry(index).payload)));
+    let entries = log.try_get_log_entries(..).await.unwrap();
+    let found = entries.into_iter().map(|entry| command(entry.payload));
+    assert_eq!(Vec::from_iter(found), expected);
+
+    let killed = copy_of_running(&directory);
+    let config = raft_log::Config::new(killed.path().display());
+    let old = raft_log::RaftLog::<LogTypes>::open(config.into()).unwrap();
+    assert_eq!(old.log_state().purged(), Some(&(3, 19)));
+    let found = (old.read(0, u64::MAX)).map(|read| command(read.unwrap().1.0));
+    assert_eq!(Vec::from_iter(found), expected);
+}
+
+fn command(payload: super::types::EntryPayload) -> bytes::Bytes {
+    let EntryPayload::Normal(command) = payload else {
+        panic!("{payload:?} is not a command");
+    };
+    command.0
+}
