@@ -36,7 +36,7 @@ use crate::io::ring::RingIo;
 use crate::io::{ClusterClock, Io};
 use crate::limits::*;
 use crate::log::journal::JournalConfig;
-use crate::log::limits::{JOURNAL_ACTIVE_LOGS_MIN, STAGED_MS_MAX};
+use crate::log::limits::{JOURNAL_WRITES_APART_NANOS, STAGED_MS_MAX};
 use crate::log::remote::tier::StoreAccess;
 use crate::metrics::Metrics;
 use crate::metrics::sends::SendReporter;
@@ -281,7 +281,8 @@ fn shape(config: &BrokerConfig, disk: DiskId, connections_max: usize) -> Shape {
             prefix: journal_prefix(config, disk),
             shard: 0,
             slots: assembly::journal_slots(buffers_of_shard(config)),
-            active_logs_min: JOURNAL_ACTIVE_LOGS_MIN,
+            device: Arc::default(),
+            writes_apart_nanos: JOURNAL_WRITES_APART_NANOS,
             staged_ms_max: STAGED_MS_MAX,
         }),
         connections_max,

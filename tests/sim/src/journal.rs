@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use dataplane_base::io::Io;
 use dataplane_log::log::LogShared;
@@ -16,7 +17,6 @@ pub const DATA: &str = "/data";
 #[derive(Clone, Copy, Debug)]
 pub struct JournalOptions {
     pub slots: usize,
-    pub active_logs_min: usize,
     pub staged_ms_max: u64,
 }
 
@@ -28,7 +28,9 @@ impl JournalOptions {
             prefix: "disk".to_owned(),
             shard: 0,
             slots: self.slots,
-            active_logs_min: self.active_logs_min,
+            device: Arc::default(),
+            // Writes overlap even at the simulated disk's usual speed.
+            writes_apart_nanos: 50_000,
             staged_ms_max: self.staged_ms_max,
         }
     }

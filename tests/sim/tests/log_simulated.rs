@@ -153,22 +153,31 @@ fn value(number: u64, bytes: usize) -> Vec<u8> {
 }
 
 fn try_append(log: &Log<SimIo>, bytes: &[u8]) -> Result<Appended, AppendError> {
+    try_append_for(log, bytes, Acknowledgement::FromMemory)
+}
+
+fn try_append_for(
+    log: &Log<SimIo>,
+    bytes: &[u8],
+    acknowledgement: Acknowledgement,
+) -> Result<Appended, AppendError> {
     let batch = Batch::first(&Records::from_slice(bytes)).unwrap();
     // Only a broker writes markers, so the validation of clients' batches refuses them.
     match batch.header.attributes.is_control() {
         true => batch.check_crc().unwrap(),
         false => drop(batch.validate().unwrap()),
     }
-    log.appender().append_as_leader(
-        &batch,
-        log.latest_epoch().unwrap(),
-        Acknowledgement::FromMemory,
-    )
+    log.appender()
+        .append_as_leader(&batch, log.latest_epoch().unwrap(), acknowledgement)
 }
 
 async fn append(log: &Log<SimIo>, bytes: &[u8]) -> Appended {
+    append_for(log, bytes, Acknowledgement::FromMemory).await
+}
+
+async fn append_for(log: &Log<SimIo>, bytes: &[u8], acknowledgement: Acknowledgement) -> Appended {
     loop {
-        match try_append(log, bytes) {
+        match try_append_for(log, bytes, acknowledgement) {
             Ok(appended) => return appended,
             Err(AppendError::Busy) => log.appender().room(bytes.len()).await,
             Err(error) => panic!("{error}"),

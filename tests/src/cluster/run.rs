@@ -103,7 +103,6 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     };
     let journal = kinds.has(Kind::Journal).then(|| JournalOptions {
         slots: (2 + (seed / 7 % 8) as usize).min(tail_buffers - TIGHT_BUFFERS_MIN + 2),
-        active_logs_min: 1 + (seed / 3 % 2) as usize,
         staged_ms_max: STAGED_MS_MAX >> (seed / 11 % 4),
     });
     let is_tiered = kinds.has(Kind::Tiering);

@@ -32,7 +32,7 @@ impl WriteFamilies {
             segment_writes: counter("millrace_segment_writes_total", "Writes to segment files.")?,
             segment_bytes: counter(
                 "millrace_segment_written_bytes_total",
-                "Bytes written to segment files, including padding and the zeros written ahead.",
+                "Bytes written to segment files, including padding.",
             )?,
             journal_writes: counter(
                 "millrace_journal_writes_total",

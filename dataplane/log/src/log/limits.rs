@@ -14,7 +14,7 @@ pub const TERMINATOR_BYTES: usize = 12;
 /// Tail buffers of one partition that may wait for their write; more is answered with `Busy`.
 pub const UNWRITTEN_BUFFERS_MAX: usize = 128;
 
-/// Writes of one partition that are in flight at once: four doubled DSYNC throughput of 64 KiB frames over one.
+/// Writes of one partition, or of the journals, that are in flight at once: four doubled DSYNC throughput of 64 KiB frames over one.
 pub const WRITES_IN_FLIGHT_MAX: usize = 4;
 
 /// With so many writes of a shard's logs in flight the disk is busy, and a log begins no second one beside its own.
@@ -40,14 +40,14 @@ pub const GATHERING_MS_MAX: u64 = 100;
 pub const GATHERING_PARTS_OF_FLUSH: u64 = 10;
 
 /// Larger batches bypass the journal: a write of their own is efficient, and a second copy is not.
-pub const JOURNAL_ENTRY_BYTES_MAX: usize = LARGE_WRITE_BYTES;
+pub const JOURNAL_ENTRY_BYTES_MAX: usize = 128 * 1024;
 
 /// A log is fast if it appends this many bytes within one interval.
-pub const JOURNAL_BYPASS_BYTES: usize = 512 * 1024;
+pub const FAST_LOG_BYTES: usize = 512 * 1024;
 pub const JOURNAL_INTERVAL_MS: u64 = 100;
 
-/// The journal is used while at least this many other logs append within one interval. With fewer, it would save few writes.
-pub const JOURNAL_ACTIVE_LOGS_MIN: usize = 4;
+/// Overlapping journal writes start about this far apart. Closer ones would save little time for their CPU.
+pub const JOURNAL_WRITES_APART_NANOS: u64 = 250_000;
 
 /// A shard with this many logs prepares its journal before it is needed.
 pub const JOURNAL_PREPARED_LOGS_MIN: usize = 64;
@@ -62,7 +62,7 @@ pub const STAGED_BATCHES_MAX: usize = 1024;
 pub const STAGED_MS_MAX: u64 = 30_000;
 
 /// Replaces [`STAGED_BYTES_MAX`] for a fast log.
-pub const FAST_STAGED_BYTES_MAX: usize = 704 * 1024;
+pub const FAST_STAGED_BYTES_MAX: usize = 624 * 1024;
 
 /// Write-backs that one shard has in flight: few while the journal has space, so that they do not delay its writes.
 pub const WRITE_BACKS_CALM_MAX: usize = 4;
@@ -109,12 +109,8 @@ pub const SECTOR_BYTES: u64 = 512;
 pub const SPLIT_HEADER_EVERY_BYTES: u64 = 256 * 1024;
 pub const SPLIT_HEADERS_SPARE: u64 = 32;
 
-/// Zeros are written behind the newest batch as far as this, not through a whole extent at once: whatever is written meanwhile would wait in
-/// the device behind them, and its flush for theirs.
-pub const ZEROS_AHEAD_BYTES: u64 = 4 * 1024 * 1024;
-
 /// Transferring this much costs a device about as much as one more durable write. Logs with longer
-/// writes do without those zeros and without the journal, which both write each byte twice.
+/// writes do without the journal on a full device, because it writes each byte twice.
 pub const LARGE_WRITE_BYTES: usize = 48 * 1024;
 
 /// What a shard's logs leave in the device's cache. All writes wait while that is flushed: 440 ms for what a second had brought.

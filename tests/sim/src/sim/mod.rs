@@ -218,6 +218,12 @@ impl Simulation {
         self.shared.world.borrow_mut().hosts[number].disk_slowness = times;
     }
 
+    /// Makes a host's writes queue for a disk that transfers this much.
+    pub fn limit_disk_rate(&self, host: &str, bytes_per_second: Option<u64>) {
+        let number = self.host(host);
+        self.shared.world.borrow_mut().hosts[number].disk_bytes_per_second = bytes_per_second;
+    }
+
     /// Removes the rare operations that take 20 times as long. On a slow disk, each is a stall of
     /// seconds.
     pub fn steady_disk(&self, host: &str) {

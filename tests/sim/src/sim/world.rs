@@ -73,6 +73,9 @@ pub(super) struct Host {
     pub(super) power_losses: u64,
     /// How many times as long as usual its disk takes.
     pub(super) disk_slowness: u64,
+    pub(super) disk_bytes_per_second: Option<u64>,
+    /// When a disk with that limit has transferred the writes that have begun.
+    disk_transferred_at: u64,
     /// No operation of its disk takes over twice as long as usual.
     pub(super) is_disk_steady: bool,
     /// The longest operation of a disk that is not steady.
@@ -250,6 +253,8 @@ impl World {
                 crash_after: None,
                 power_losses: 0,
                 disk_slowness: 1,
+                disk_bytes_per_second: None,
+                disk_transferred_at: 0,
                 is_disk_steady: false,
                 disk_nanos_max: u64::MAX,
                 hung: None,
@@ -297,9 +302,16 @@ impl World {
             true => 2 * usual,
             false => host.disk_nanos_max,
         };
+        let mut start = self.executor.now();
+        if let (Some(rate), Operation::Write(_, _, bytes, _)) =
+            (host.disk_bytes_per_second, &operation)
+        {
+            start = start.max(host.disk_transferred_at) + bytes.len() as u64 * 1_000_000_000 / rate;
+            host.disk_transferred_at = start;
+        }
         let id = host.disk.begin(operation);
         self.record(name, &[incarnation.host as u64, id, path, first, second]);
-        let at = self.executor.now() + self.random.latency(usual).min(latency_max);
+        let at = start + self.random.latency(usual).min(latency_max);
         let event = Event::FinishOperation {
             incarnation,
             id,

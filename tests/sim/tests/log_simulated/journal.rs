@@ -29,7 +29,6 @@ const LOGS: usize = 40;
 /// Far fewer buffers than logs, and no write-back by age within a test.
 const OPTIONS: JournalOptions = JournalOptions {
     slots: 7,
-    active_logs_min: 4,
     staged_ms_max: 60_000,
 };
 
@@ -69,13 +68,8 @@ impl Shard {
         Shard::prepare_journal(Shard::boot(simulation, config))
     }
 
-    /// As [`Shard::with_journal`], but no batch bypasses the journal after a pause.
-    fn always_journaled(simulation: &Simulation, slots: usize) -> Shard {
-        let options = JournalOptions {
-            slots,
-            active_logs_min: 0,
-            ..OPTIONS
-        };
+    fn with_slots(simulation: &Simulation, slots: usize) -> Shard {
+        let options = JournalOptions { slots, ..OPTIONS };
         Shard::prepare_journal(Shard::boot_with(simulation, durable(), options))
     }
 
@@ -148,6 +142,11 @@ impl Shard {
     }
 }
 
+/// As a producer with `acks=all` does.
+async fn append_awaited(log: &Log<SimIo>, bytes: &[u8]) -> Appended {
+    append_for(log, bytes, Acknowledgement::AfterFlush).await
+}
+
 fn fill_disk(simulation: &Simulation, io: &SimIo) {
     const PLENTY: u64 = 1 << 30;
     simulation.set_disk_bytes(HOST, PLENTY);
@@ -207,7 +206,7 @@ fn a_write_back_is_one_write_and_one_sync_however_many_batches_it_has() {
         ..SimOptions::seeded(1)
     });
     // In a journal this large, no write-back falls due by itself.
-    let shard = Shard::always_journaled(&simulation, 256);
+    let shard = Shard::with_slots(&simulation, 256);
     let write_back = || {
         let before = simulation.disk_counters(HOST);
         for log in &shard.logs {
@@ -286,7 +285,7 @@ fn a_grown_journal_needs_fewer_write_backs_and_gives_its_buffers_back() {
 #[test]
 fn a_journal_that_cannot_shrink_for_a_failed_log_still_takes_voids() {
     let simulation = roomy_simulation();
-    let shard = Shard::always_journaled(&simulation, OPTIONS.slots);
+    let shard = Shard::with_slots(&simulation, OPTIONS.slots);
     shard.shared.journal.set_extra_buffers(OPTIONS.slots);
     shard.produce(1..2);
     // The other logs may have displaced its last record, which would leave nothing to write.
@@ -331,11 +330,22 @@ fn a_journal_that_was_being_extended_is_complete_and_one_that_lost_its_extension
 }
 
 #[test]
-fn large_batches_busy_logs_and_few_logs_bypass_it() {
-    let simulation = simulation(2);
-    let shard = Shard::with_journal(&simulation, durable());
+fn only_batches_that_are_too_large_for_the_feature_level_bypass_it() {
+    let simulation = Simulation::new(SimOptions {
+        buffers: 40,
+        buffer_bytes: 256 * 1024,
+        ..SimOptions::seeded(2)
+    });
+    let config = LogConfig {
+        segment_bytes: 1 << 30,
+        ..durable()
+    };
+    let shard = Shard::with_journal(&simulation, config);
     let journaled = |log: &Log<SimIo>, bytes| {
-        let appended = shard.io.run(append(log, &one(&value(0, bytes)))).unwrap();
+        let appended = shard
+            .io
+            .run(append_awaited(log, &one(&value(0, bytes))))
+            .unwrap();
         shard
             .io
             .run(log.wait(appended.next_offset, Level::Flushed))
@@ -346,14 +356,11 @@ fn large_batches_busy_logs_and_few_logs_bypass_it() {
     shard.produce(1..2);
     assert!(journaled(&shard.logs[0], 500));
     assert!(!journaled(&shard.logs[0], 50_000));
-    for _ in 0..12 {
-        assert!(!journaled(&shard.logs[1], 200_000));
-    }
-    assert!(journaled(&shard.logs[0], 500));
-    assert!(!journaled(&shard.logs[1], 500));
+    shard.shared.journal.allow_large_entries();
+    assert!(journaled(&shard.logs[0], 130_000));
+    assert!(!journaled(&shard.logs[1], 132_000));
     shard.pass(300);
-    journaled(&shard.logs[2], 500);
-    assert!(!journaled(&shard.logs[2], 500));
+    assert!(journaled(&shard.logs[2], 500));
 }
 
 #[test]

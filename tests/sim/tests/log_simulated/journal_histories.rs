@@ -146,7 +146,9 @@ impl Driver {
         for _ in 0..=self.draw(3) {
             let bytes_max = [300, 3_000, 3_000, 12_000, 12_000, 70_000][self.draw(6)];
             let value = value(self.io.random_u64(), self.draw(bytes_max));
-            match try_append(log, &one(&value)) {
+            let acknowledgement =
+                [Acknowledgement::FromMemory, Acknowledgement::AfterFlush][self.draw(2)];
+            match try_append_for(log, &one(&value), acknowledgement) {
                 Ok(_) => self.model.borrow_mut().values.push(value),
                 Err(AppendError::Busy) => log.appender().room(value.len() + 100).await,
                 Err(error) => assert_eq!(error, AppendError::Stalled),
@@ -182,7 +184,6 @@ fn history(seed: u64) -> u64 {
     });
     let options = JournalOptions {
         slots: 2 + (seed / 2 % 4) as usize,
-        active_logs_min: 1,
         staged_ms_max: [10, 10_000][(seed / 8 % 2) as usize],
     };
     let refusals = [0, 0, 10_000][(seed % 3) as usize];
@@ -242,6 +243,7 @@ fn history(seed: u64) -> u64 {
                 },
             );
             shared.journal.allow();
+            shared.journal.allow_large_entries();
             // Without a backup the journal keeps its size.
             if !(seed / 3).is_multiple_of(4) {
                 shared.journal.allow_backup();

@@ -318,6 +318,8 @@ fn run_history(seed: u64, history: History) {
         write_caching: seed.is_multiple_of(3),
         ..tiny_segments()
     };
+    // Not judged at the end, because a late truncation may remove every marker.
+    let mut has_ended_any = false;
     for life in 0..6 {
         let io = simulation.boot(HOST);
         let replica = io.run(Replica::open(&io, config)).unwrap();
@@ -329,6 +331,7 @@ fn run_history(seed: u64, history: History) {
             for _ in 0..120 {
                 step(&io, &replica, &mut model, history).await;
                 model.compare(&io, &replica.log).await;
+                has_ended_any |= !model.ended.is_empty();
             }
             replica.log.close().await.unwrap();
         };
@@ -339,7 +342,7 @@ fn run_history(seed: u64, history: History) {
             simulation.flip_bit(HOST, CHECKPOINT, 10, 0);
         }
     }
-    assert!(!model.ended.is_empty(), "no transaction ended");
+    assert!(has_ended_any, "no transaction ended");
 }
 
 #[test]

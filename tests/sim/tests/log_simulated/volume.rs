@@ -31,9 +31,8 @@ fn fill(simulation: &Simulation, config: LogConfig, batches: usize, bytes: usize
     filled.unwrap()
 }
 
-/// Zeros were written ahead of every log, which halved what a disk could store.
 #[test]
-fn zeros_are_written_ahead_of_small_writes_alone() {
+fn a_log_without_a_journal_writes_each_byte_about_once() {
     let times_written = |batches, bytes| {
         let simulation = simulation(1);
         let log = fill(&simulation, durable(), batches, bytes);
@@ -41,7 +40,8 @@ fn zeros_are_written_ahead_of_small_writes_alone() {
     };
     let (large, small) = (times_written(100, BATCH_BYTES), times_written(100, 20_000));
     assert!(large < 1.2, "{large}");
-    assert!(small > 2.0, "{small}");
+    // Each write repeats the last, partial block.
+    assert!(small < 1.25, "{small}");
 }
 
 /// All that was written between two flushes lay in the device's cache, and every write waited while that was emptied.

@@ -66,7 +66,6 @@ fn all_partitions_fail_over(fault: Fault) {
         };
         let journal = (seed % 4 >= 2).then_some(JournalOptions {
             slots: 2,
-            active_logs_min: 1,
             staged_ms_max: 2_000,
         });
         let cluster = Cluster::with_journal(options, 3, 1 + seed as usize % 2, journal);

@@ -77,7 +77,6 @@ impl Load {
     ) -> Load {
         let journal = JournalOptions {
             slots: 8,
-            active_logs_min: 1,
             staged_ms_max: 60_000,
         };
         let cluster =

@@ -55,7 +55,6 @@ fn moves_fail_no_request_and_keep_the_order_of_batches() {
         let brokers = [1, 3][seed as usize % 2];
         let journal = (seed % 4 >= 2).then_some(JournalOptions {
             slots: 8,
-            active_logs_min: 1,
             staged_ms_max: 2_000,
         });
         let cluster = Cluster::with_journal(SimOptions::seeded(seed), brokers, 3, journal);

@@ -10,8 +10,10 @@
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use crate::io::{BLOCK_BYTES, Buffer, FilePosition, Io, OpenMode, WriteDurability};
+use crate::log::journal::device::JournalDevice;
 use crate::log::journal::format::{Backup, Header, Marker};
 use crate::log::segments::scan::read_exactly;
 use crate::log::segments::segment::ignore_missing;
@@ -34,8 +36,10 @@ pub struct JournalConfig {
     pub shard: usize,
     /// The initial size of the journal in pooled buffers, which it holds while they are in use. At least 2.
     pub slots: usize,
-    /// The journal is used while this many logs have small appends.
-    pub active_logs_min: usize,
+    /// One for all shards of a broker.
+    pub device: Arc<JournalDevice>,
+    /// One write may be in flight for each such time in the device's latency.
+    pub writes_apart_nanos: u64,
     /// A batch is written back after this long even if the journal has space.
     pub staged_ms_max: u64,
 }

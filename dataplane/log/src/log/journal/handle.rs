@@ -12,10 +12,12 @@ use crate::log::io_watch::IoWatch;
 use crate::log::journal::files::JournalConfig;
 use crate::log::journal::format::Place;
 use crate::log::journal::pins::{JournalUser, Pin, Pins};
-use crate::log::journal::policy::{Activity, LogActivity, Route};
+use crate::log::journal::policy::{LogActivity, Route};
 use crate::log::journal::ring::Ring;
+use crate::log::journal::saturation::Saturation;
 use crate::log::limits::{
-    JOURNAL_ENTRY_BYTES_MAX, JOURNAL_PREPARED_LOGS_MIN, JOURNAL_SLOTS_MAX, STAGED_BYTES_MAX,
+    JOURNAL_ENTRY_BYTES_MAX, JOURNAL_PREPARED_LOGS_MIN, JOURNAL_SLOTS_MAX, LARGE_WRITE_BYTES,
+    STAGED_BYTES_MAX,
 };
 use crate::log::memory::notes::LogName;
 use crate::log::types::Offset;
@@ -46,11 +48,11 @@ pub struct Journal {
     pub(super) mode: Cell<Mode>,
     is_allowed: Cell<bool>,
     pub(super) is_backup_allowed: Cell<bool>,
+    are_large_entries_allowed: Cell<bool>,
     is_wanted: Cell<bool>,
     /// Wakes the task that extends the file.
     pub(super) resized: Event,
-    /// Logs with small appends.
-    active_logs: Activity,
+    pub(super) saturation: RefCell<Saturation>,
     pub(super) users: RefCell<Vec<Weak<dyn JournalUser>>>,
     /// Closed logs with entries that could not be voided, and the last of those. `None`: they stay for the next process.
     blocked: RefCell<Vec<(Box<str>, Option<u64>)>>,
@@ -80,6 +82,11 @@ impl Journal {
     /// A journal that is prepared from now on gets a backup header. Those of level 9 have none.
     pub fn allow_backup(&self) {
         self.is_backup_allowed.set(true);
+    }
+
+    /// From feature level 12 on. An earlier version would not salvage them from a damaged journal.
+    pub fn allow_large_entries(&self) {
+        self.are_large_entries_allowed.set(true);
     }
 
     /// Bytes of the journal that are in use, and its size. Both are 0 until it is prepared.
@@ -205,45 +212,39 @@ impl Journal {
 
     /// Counts an append of a log, whichever route it took.
     #[inline]
-    pub(crate) fn note_append(
-        &self,
-        log: &LogActivity,
-        entry_bytes: usize,
-        now: impl FnOnce() -> Instant,
-    ) {
-        let now = now();
-        if !log.bytes.add(entry_bytes, now) {
-            return;
+    pub(crate) fn note_append(&self, log: &LogActivity, entry_bytes: usize, now: Instant) {
+        if let Some(config) = self.config.get() {
+            (self.saturation.borrow_mut()).note_append(&config.device, entry_bytes, now);
         }
-        if !log.is_bulk() && entry_bytes <= JOURNAL_ENTRY_BYTES_MAX {
-            self.active_logs.add(1, now);
-            if self.has_many_active_logs() {
-                self.want();
-            }
+        if self.mode.get() == Mode::Unprepared && self.is_useful(log, entry_bytes) {
+            self.want();
         }
-    }
-
-    fn has_many_active_logs(&self) -> bool {
-        (self.config.get())
-            .is_some_and(|config| self.active_logs.recent() >= config.active_logs_min)
     }
 
     #[inline]
-    pub(crate) fn is_in_use(&self) -> bool {
-        self.mode.get() == Mode::Open && self.has_many_active_logs()
+    fn is_useful(&self, log: &LogActivity, entry_bytes: usize) -> bool {
+        if !log.has_large_writes(entry_bytes) {
+            return true;
+        }
+        let bytes_max = if self.are_large_entries_allowed.get() {
+            JOURNAL_ENTRY_BYTES_MAX
+        } else {
+            LARGE_WRITE_BYTES
+        };
+        entry_bytes <= bytes_max && !log.skips_flush() && !self.saturation.borrow().is_full()
     }
 
     #[inline]
     pub(crate) fn route(&self, log: &LogActivity, entry_bytes: usize) -> Route {
-        if log.is_bulk() || !self.is_in_use() {
+        if self.mode.get() != Mode::Open || !self.is_useful(log, entry_bytes) {
             return Route::Segment;
         }
         let ring = self.ring();
-        if entry_bytes > JOURNAL_ENTRY_BYTES_MAX.min(ring.header().slot_bytes / 2) {
+        if entry_bytes > ring.header().slot_bytes / 2 {
             Route::Segment
         } else if ring.has_space(entry_bytes, ring.batch_slots()) {
             Route::Journal
-        } else if self.pins.borrow().is_stuck() {
+        } else if log.has_large_writes(entry_bytes) || self.pins.borrow().is_stuck() {
             Route::Segment
         } else {
             Route::Wait

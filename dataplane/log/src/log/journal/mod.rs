@@ -1,4 +1,4 @@
-//! The write-ahead journal of one shard. One sequential, durable write covers small batches of any number of logs.
+//! The write-ahead journal of one shard. One sequential, durable write covers batches of any number of logs.
 //!
 //! ```text
 //! append --> journal buffer --+--> journal file: one DSYNC write --> flushed
@@ -9,13 +9,16 @@
 
 mod checksum;
 mod correction;
+mod device;
 pub(crate) mod files;
 pub(crate) mod format;
 pub(crate) mod handle;
 pub(crate) mod pins;
 pub(crate) mod policy;
 mod ring;
+mod saturation;
 mod tasks;
 
+pub use self::device::JournalDevice;
 pub use self::files::{JournalConfig, remove_unused};
 pub use self::tasks::{start, stop};

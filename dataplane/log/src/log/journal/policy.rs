@@ -1,13 +1,13 @@
 //! Decides which appends gain from the journal.
 //!
-//! The journal saves a write, and costs a second copy of the bytes. A log's own write would hold
-//! what the log appends while it waits for the device. So a log bypasses the journal if that queue
-//! is long, whether large batches, a high rate or a saturated device make it so.
+//! A journal write waits for the device once, and a segment's own write three times or more. But the
+//! journal costs a second copy of the bytes. So a log bypasses it if its own writes would be large,
+//! and either the device is full or nobody waits for it.
 
 use std::cell::Cell;
 
 use crate::io::Instant;
-use crate::log::limits::{JOURNAL_BYPASS_BYTES, JOURNAL_INTERVAL_MS, LARGE_WRITE_BYTES};
+use crate::log::limits::{FAST_LOG_BYTES, JOURNAL_INTERVAL_MS, LARGE_WRITE_BYTES};
 
 /// The mean length of a queue covers about this many appends.
 const APPENDS_IN_MEAN: usize = 32;
@@ -23,16 +23,15 @@ pub(crate) enum Route {
 
 /// A count over the current interval and the one before.
 #[derive(Default)]
-pub(crate) struct Activity {
+struct Activity {
     interval: Cell<u64>,
     current: Cell<usize>,
     previous: Cell<usize>,
 }
 
 impl Activity {
-    /// Returns whether this is the first addition in the interval.
     #[inline]
-    pub(super) fn add(&self, amount: usize, now: Instant) -> bool {
+    fn add(&self, amount: usize, now: Instant) {
         let interval = now.0 / (JOURNAL_INTERVAL_MS * 1_000_000);
         let last = self.interval.replace(interval);
         if last != interval {
@@ -40,11 +39,11 @@ impl Activity {
             self.previous
                 .set(if last + 1 == interval { count } else { 0 });
         }
-        self.current.replace(self.current.get() + amount) == 0
+        self.current.set(self.current.get() + amount);
     }
 
     /// As of the last addition.
-    pub(super) fn recent(&self) -> usize {
+    fn recent(&self) -> usize {
         self.current.get().max(self.previous.get())
     }
 }
@@ -52,32 +51,46 @@ impl Activity {
 /// A log's append rate, and how many of its bytes wait for the device.
 #[derive(Default)]
 pub(crate) struct LogActivity {
-    pub(super) bytes: Activity,
+    bytes: Activity,
     mean_queued_bytes: Cell<usize>,
     is_bulk: Cell<bool>,
+    /// The newest batch is acknowledged without waiting for the device.
+    skips_flush: Cell<bool>,
 }
 
 impl LogActivity {
     #[inline]
     pub(crate) fn is_fast(&self) -> bool {
-        self.bytes.recent() >= JOURNAL_BYPASS_BYTES
+        self.bytes.recent() >= FAST_LOG_BYTES
     }
 
-    /// Whether its own writes are so large that writing their bytes twice cannot pay off.
+    /// Whether its own writes are so large that they use the device well.
     #[inline]
-    pub(super) fn is_bulk(&self) -> bool {
-        self.is_bulk.get()
+    pub(super) fn has_large_writes(&self, entry_bytes: usize) -> bool {
+        self.is_bulk.get() || entry_bytes > LARGE_WRITE_BYTES
+    }
+
+    #[inline]
+    pub(super) fn skips_flush(&self) -> bool {
+        self.skips_flush.get()
+    }
+
+    /// Must precede the routing of a batch.
+    #[inline]
+    pub(crate) fn set_skips_flush(&self, skips_flush: bool) {
+        self.skips_flush.set(skips_flush);
     }
 
     /// `queued_bytes` includes the batch that was just appended.
     #[inline]
-    pub(crate) fn note_queue(&self, queued_bytes: usize) {
+    pub(crate) fn note_append(&self, bytes: usize, queued_bytes: usize, now: Instant) {
+        self.bytes.add(bytes, now);
         // The cap keeps one short stall from changing the route.
         let sample = queued_bytes.min(4 * LARGE_WRITE_BYTES);
         let mean =
             (self.mean_queued_bytes.get() * (APPENDS_IN_MEAN - 1) + sample) / APPENDS_IN_MEAN;
         self.mean_queued_bytes.set(mean);
-        let threshold = match self.is_bulk() {
+        let threshold = match self.is_bulk.get() {
             true => LARGE_WRITE_BYTES * 3 / 4,
             false => LARGE_WRITE_BYTES,
         };

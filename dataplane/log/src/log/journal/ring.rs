@@ -6,7 +6,6 @@ use std::rc::Rc;
 
 use crate::io::{BLOCK_BYTES, Buffer, FilePosition, Slice, WriteLeases};
 use crate::log::journal::format::{Header, Place, append_entry, entry_bytes, seed};
-use crate::log::limits::JOURNAL_WRITE_SLOTS_MAX;
 use crate::log::memory::notes::LogName;
 use crate::log::types::Offset;
 
@@ -30,6 +29,8 @@ pub(super) struct Ring {
     first_slot: u64,
     /// The first slot that may have bytes which no write has taken.
     unsubmitted_slot: u64,
+    /// The first entry that no write has taken.
+    unsubmitted_entry: u64,
     next_entry: u64,
     /// All entries before this one are durable.
     durable: u64,
@@ -48,7 +49,13 @@ struct Slot {
 pub(super) struct Write {
     first_slot: u64,
     parts: Vec<Range<usize>>,
-    end_entry: u64,
+    entries: Range<u64>,
+}
+
+impl Write {
+    pub(super) fn bytes(&self) -> usize {
+        self.parts.iter().map(Range::len).sum()
+    }
 }
 
 impl Ring {
@@ -63,6 +70,7 @@ impl Ring {
             slots: VecDeque::new(),
             first_slot: 0,
             unsubmitted_slot: 0,
+            unsubmitted_entry: header.first_entry,
             next_entry: header.first_entry,
             durable: header.first_entry,
         }
@@ -193,14 +201,14 @@ impl Ring {
     }
 
     /// Pads and takes the oldest bytes that no write has taken, as far as their slots are adjacent in the file.
-    pub(super) fn next_write(&mut self) -> Option<Write> {
+    pub(super) fn next_write(&mut self, slots_max: usize) -> Option<Write> {
         let is_open =
             |index: &usize| self.slots[*index].submitted < self.slots[*index].buffer.len();
         let first = (self.index_of(self.unsubmitted_slot)..self.slots.len()).find(is_open)?;
         let first_slot = self.first_slot + first as u64;
         let adjacent = (self.slots.range(first..).zip(self.slots[first].in_file..))
             .take_while(|(slot, in_file)| slot.in_file == *in_file);
-        let end = first + adjacent.take(JOURNAL_WRITE_SLOTS_MAX).count();
+        let end = first + adjacent.take(slots_max).count();
         let pad = |(index, slot): (usize, &mut Slot)| {
             let buffer = &mut slot.buffer;
             let padded = match index + 1 < end {
@@ -215,10 +223,12 @@ impl Ring {
             .map(pad)
             .collect();
         self.unsubmitted_slot = self.first_slot + end as u64 - 1;
+        let entries = self.unsubmitted_entry..self.slots[end - 1].end_entry;
+        self.unsubmitted_entry = entries.end;
         Some(Write {
             first_slot,
             parts,
-            end_entry: self.slots[end - 1].end_entry,
+            entries,
         })
     }
 
@@ -246,21 +256,23 @@ impl Ring {
         (FilePosition(position as u64), leases)
     }
 
+    /// Whether all earlier writes are complete.
+    pub(super) fn is_oldest(&self, write: &Write) -> bool {
+        write.entries.start == self.durable
+    }
+
     /// Returns how many entries became durable.
     pub(super) fn complete(&mut self, write: &Write) -> usize {
         assert!(
-            write.end_entry > self.durable,
+            self.is_oldest(write) && !write.entries.is_empty(),
             "writes must complete once, and in order"
         );
-        assert!(
-            write.end_entry <= self.next_entry,
-            "a write covers entries that were never appended"
-        );
-        (write.end_entry - std::mem::replace(&mut self.durable, write.end_entry)) as usize
+        self.durable = write.entries.end;
+        (write.entries.end - write.entries.start) as usize
     }
 
-    pub(super) fn has_entries_after(&self, write: &Write) -> bool {
-        write.end_entry < self.next_entry
+    pub(super) fn has_unsubmitted(&self) -> bool {
+        self.unsubmitted_entry < self.next_entry
     }
 
     pub(super) fn has_unwritten(&self) -> bool {

@@ -1,18 +1,20 @@
 //! The tasks of a shard's journal. One writes entries, one starts write-backs and reclaims the space that they free, and one extends the file.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 
 use smallvec::SmallVec;
 
 use crate::io::{BLOCK_BYTES, Instant, Io, WriteDurability, prefetch};
 use crate::log::io_watch::Operation;
+use crate::log::journal::device::JournalDevice;
 use crate::log::journal::files::{self, JournalConfig, JournalFiles};
 use crate::log::journal::format::Header;
 use crate::log::journal::handle::{Journal, Mode};
 use crate::log::journal::ring::{Ring, Write};
-use crate::log::limits::SHORTAGE_RETRY_MS;
+use crate::log::limits::{JOURNAL_WRITE_SLOTS_MAX, SHORTAGE_RETRY_MS};
 use crate::log::shared::LogShared;
 use crate::log::types::is_shortage;
 use crate::task::event::Event;
@@ -45,6 +47,10 @@ pub fn start<I: Io>(io: &I, shared: &Rc<LogShared>, config: JournalConfig) {
             io: task_io,
             shared,
             files,
+            device: Arc::clone(&config.device),
+            writes_apart_nanos: config.writes_apart_nanos,
+            writing: Cell::default(),
+            out_of_order: RefCell::default(),
             head_seen: Cell::default(),
             aged_at_seen: Cell::default(),
         });
@@ -111,6 +117,12 @@ struct Tasks<I: Io> {
     io: I,
     shared: Rc<LogShared>,
     files: JournalFiles<I>,
+    device: Arc<JournalDevice>,
+    writes_apart_nanos: u64,
+    /// Writes of entries that are in flight, or about to be retried.
+    writing: Cell<usize>,
+    /// Writes that have succeeded before an earlier one. A replay stops at the first missing entry.
+    out_of_order: RefCell<Vec<Write>>,
     /// The journal's head after the last write.
     head_seen: Cell<u64>,
     /// The time at which [`Tasks::maintain`] expects the next write-back by age.
@@ -126,53 +138,100 @@ impl<I: Io> Tasks<I> {
         matches!(self.journal().mode.get(), Mode::Open | Mode::Suspended)
     }
 
-    /// One write is in flight at a time, and whatever is added meanwhile goes into the next one.
-    async fn write_entries(&self) {
+    /// Whatever is added while no write may begin goes into the next one.
+    async fn write_entries(self: &Rc<Self>) {
         let journal = self.journal();
-        while self.is_running() {
+        while self.is_running() || self.writing.get() > 0 {
             let generation = journal.has_work.generation();
-            let deadline = journal.deadline.get();
-            if !deadline.is_some_and(|due| due <= self.io.now() || journal.ring().has_large_write())
-            {
-                self.wait(&journal.has_work, generation, deadline).await;
-                continue;
-            }
-            journal.deadline.set(None);
-            let Some(write) = journal.ring_mut().next_write() else {
-                continue;
-            };
-            if journal.ring().has_entries_after(&write) {
-                journal.write_by(None);
-            }
-            self.write(&write).await;
+            let deadline = self.begin_writes();
+            self.wait(&journal.has_work, generation, deadline).await;
         }
         self.settle_unwritten(usize::MAX, false);
     }
 
-    async fn write(&self, write: &Write) {
+    /// Begins the writes that are due. Returns when the next one is, unless a write must end first.
+    fn begin_writes(self: &Rc<Self>) -> Option<Instant> {
+        let journal = self.journal();
+        loop {
+            let deadline = journal.deadline.get().filter(|_| self.is_running())?;
+            let now = self.io.now();
+            let may_overlap = || {
+                self.out_of_order.borrow().is_empty()
+                    && self.device.has_room(self.writes_apart_nanos, now)
+            };
+            if self.writing.get() > 0 && !may_overlap() {
+                return None;
+            }
+            if now < deadline && !journal.ring().has_large_write() {
+                return Some(deadline);
+            }
+            // The first write measures the device's latency, to which a long transfer would add.
+            let slots_max = match self.device.latency_nanos(now) {
+                None if self.writing.get() == 0 => 1,
+                _ => JOURNAL_WRITE_SLOTS_MAX,
+            };
+            let write = journal.ring_mut().next_write(slots_max);
+            let has_more = journal.ring().has_unsubmitted();
+            journal.deadline.set(has_more.then(Instant::default));
+            let write = write?;
+            self.writing.set(self.writing.get() + 1);
+            self.device.begin_write();
+            let tasks = Rc::clone(self);
+            self.io.spawn(async move {
+                let is_written = tasks.write(&write).await;
+                tasks.device.end_write();
+                tasks.writing.set(tasks.writing.get() - 1);
+                if is_written {
+                    tasks.complete(write);
+                }
+                if tasks.journal().deadline.get().is_some() || !tasks.is_running() {
+                    tasks.journal().has_work.notify();
+                }
+            });
+        }
+    }
+
+    /// Makes the entries of a successful write count as durable, once all earlier ones do.
+    fn complete(&self, write: Write) {
+        let journal = self.journal();
+        self.out_of_order.borrow_mut().push(write);
+        let oldest = || {
+            let mut writes = self.out_of_order.borrow_mut();
+            let index = writes.iter().position(|it| journal.ring().is_oldest(it))?;
+            Some(writes.swap_remove(index))
+        };
+        while let Some(write) = oldest() {
+            let durable_before = journal.ring().durable();
+            let entries = journal.ring_mut().complete(&write);
+            let batch_bytes = journal.ring().batch_slots() * self.io.buffer_bytes();
+            (journal.pins.borrow_mut()).note_filled(write.bytes() as f64 / batch_bytes as f64);
+            journal.set_mode(Mode::Open);
+            assert!(
+                entries <= journal.unwritten.borrow().len(),
+                "an entry was settled before it was durable"
+            );
+            self.settle_unwritten(entries, true);
+            journal.written.notify();
+            if self.needs_maintenance(durable_before) {
+                journal.changed.notify();
+            }
+        }
+    }
+
+    /// Retries until the write succeeds, or returns false if the journal stops first.
+    async fn write(&self, write: &Write) -> bool {
         let journal = self.journal();
         while self.is_running() {
             let (at, leases) = journal.ring_mut().lease(write);
             let bytes = leases.bytes();
+            let began = self.io.now();
             let writing = self
                 .io
                 .write(&self.files.journal, at, leases, WriteDurability::Synced);
             if self.attempt(writing, bytes).await {
-                let durable_before = journal.ring().durable();
-                let entries = journal.ring_mut().complete(write);
-                let batch_bytes = journal.ring().batch_slots() * self.io.buffer_bytes();
-                (journal.pins.borrow_mut()).note_filled(bytes as f64 / batch_bytes as f64);
-                journal.set_mode(Mode::Open);
-                assert!(
-                    entries <= journal.unwritten.borrow().len(),
-                    "an entry was settled before it was durable"
-                );
-                self.settle_unwritten(entries, true);
-                journal.written.notify();
-                if self.needs_maintenance(durable_before) {
-                    journal.changed.notify();
-                }
-                return;
+                let mut saturation = journal.saturation.borrow_mut();
+                saturation.note_write(&self.device, bytes, began, self.io.now());
+                return true;
             }
             // The segments may still be writable, and logs that find they are not will stall and hand their partitions over.
             journal.set_mode(Mode::Suspended);
@@ -184,6 +243,7 @@ impl<I: Io> Tasks<I> {
                 .sleep_until(self.io.now().after_ms(SHORTAGE_RETRY_MS))
                 .await;
         }
+        false
     }
 
     /// Whether a write that has completed may have changed what [`Tasks::maintain`] waits for. Most writes only add to the open pins.

@@ -104,7 +104,7 @@ pub(crate) struct WriteLimits {
 
 pub(crate) enum Next<I: Io> {
     Write(Write<I>),
-    /// The blocks are not prepared, or being zeroed.
+    /// The blocks are not allocated.
     NoSpace(Rc<ActiveSegment<I>>, Range<u64>),
     Nothing,
 }

@@ -1,6 +1,6 @@
 //! The write side of a segment: the newest one's, and that of a closed one until its last write has completed and it is sealed.
 //!
-//! Readers know nothing of it. `space.rs` keeps zeros ahead of the batches, `submit.rs` writes and `seal.rs` seals.
+//! Readers know nothing of it. `space.rs` allocates ahead of the batches, `submit.rs` writes and `seal.rs` seals.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -28,14 +28,9 @@ pub(crate) struct ActiveSegment<I: Io> {
     pub(crate) buffered: Cell<u64>,
     /// Open from the first write to the sealing.
     pub(crate) file: RefCell<Option<I::File>>,
-    /// Every block has been written up to here, with zeros if with nothing else.
-    pub(crate) zeroed: Cell<u64>,
     pub(crate) next_extent: Cell<u64>,
     /// When it was last made longer.
     pub(crate) extended: Cell<Option<Instant>>,
-    /// What the zeroing task writes now: no other write may touch it.
-    pub(crate) zeroing: RefCell<Option<Range<u64>>>,
-    pub(crate) zeroing_runs: Cell<bool>,
 }
 
 impl<I: Io> ActiveSegment<I> {
@@ -55,21 +50,14 @@ impl<I: Io> ActiveSegment<I> {
             file: RefCell::new(None),
             allocated: Cell::new(there),
             unallocated: Unallocated::default(),
-            zeroed: Cell::new(there),
             next_extent: Cell::new(EXTENT_BYTES_MIN),
             extended: Cell::new(None),
-            zeroing: RefCell::new(None),
-            zeroing_runs: Cell::new(false),
         }
     }
 
-    /// Whether blocks are there and nobody else writes them.
+    /// Whether the file has these blocks.
     pub(crate) fn may_write(&self, blocks: &Range<u64>) -> bool {
-        let zeroing = self.zeroing.borrow();
-        let free = zeroing
-            .as_ref()
-            .is_none_or(|zeroing| zeroing.end <= blocks.start || blocks.end <= zeroing.start);
-        free && self.file.borrow().is_some() && self.allocated.get() >= blocks.end
+        self.file.borrow().is_some() && self.allocated.get() >= blocks.end
     }
 
     pub(crate) fn is(&self, segment: &Rc<Segment<I>>) -> bool {

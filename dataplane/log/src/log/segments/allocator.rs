@@ -79,7 +79,6 @@ impl<I: Io> SegmentAllocator<I> {
             .allocating(io.sync_directory(&self.state.directory))
             .await?;
         if let Some(bytes) = prepared {
-            segment.zeroed.set(bytes);
             segment.allocated.set(bytes);
         }
         Ok(())

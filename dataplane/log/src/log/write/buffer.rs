@@ -33,6 +33,9 @@ impl<I: Io> Writer<I> {
         }
         let rolls =
             rolls || state.segments.active().bytes() > state.shared.disk.segment_bytes_max();
+        let is_from_memory = acknowledgement == Acknowledgement::FromMemory;
+        let skips_flush = is_from_memory || state.config.get().write_caching;
+        self.journaled.activity.set_skips_flush(skips_flush);
         let route = self.route(bytes);
         let has_memory = match route {
             Route::Segment => self.reserve_in_tail(bytes, rolls),

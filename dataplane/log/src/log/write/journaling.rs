@@ -51,13 +51,12 @@ impl<I: Io> Writer<I> {
     #[inline]
     pub(super) fn note_activity(&self, bytes: usize, offsets: &Range<Offset>) {
         let state = &self.state;
-        (self.journaled.activity).note_queue(self.queued_bytes(bytes, offsets));
         if let Some(name) = &self.journaled.name {
-            let (activity, entry) = (&self.journaled.activity, entry_bytes(name, bytes));
-            state
-                .shared
-                .journal
-                .note_append(activity, entry, || state.io.coarse_now());
+            let activity = &self.journaled.activity;
+            let entry = entry_bytes(name, bytes);
+            let now = state.io.coarse_now();
+            activity.note_append(entry, self.queued_bytes(bytes, offsets), now);
+            state.shared.journal.note_append(activity, entry, now);
         }
     }
 

@@ -7,9 +7,9 @@ use std::rc::{Rc, Weak};
 
 use crate::io::{Instant, WriteDurability};
 use crate::log::limits::{
-    CHUNK_BYTES, LARGE_WRITE_BYTES, PIPELINED_WRITE_BYTES_MIN, READ_BYTES_MAX,
-    SHARD_UNFLUSHED_BYTES_MAX, SHARD_WRITE_BYTES_IN_FLIGHT, SHARD_WRITES_IN_FLIGHT,
-    SHARD_WRITES_IN_FLIGHT_MAX, WRITE_BUFFERS_MAX, WRITES_IN_FLIGHT_MAX,
+    CHUNK_BYTES, PIPELINED_WRITE_BYTES_MIN, READ_BYTES_MAX, SHARD_UNFLUSHED_BYTES_MAX,
+    SHARD_WRITE_BYTES_IN_FLIGHT, SHARD_WRITES_IN_FLIGHT, SHARD_WRITES_IN_FLIGHT_MAX,
+    WRITE_BUFFERS_MAX, WRITES_IN_FLIGHT_MAX,
 };
 use crate::log::memory::tail::WriteLimits;
 
@@ -35,8 +35,6 @@ pub(crate) struct LogLoad {
     bytes: Cell<usize>,
     began: Cell<Instant>,
     bytes_before: Cell<usize>,
-    /// A moving mean, of about the last eight writes.
-    write_bytes: Cell<usize>,
 }
 
 impl LogLoad {
@@ -49,12 +47,6 @@ impl LogLoad {
             self.began.set(now);
         }
         self.bytes.set(self.bytes.get() + bytes);
-        self.write_bytes
-            .set((7 * self.write_bytes.get() + bytes) / 8);
-    }
-
-    pub(crate) fn has_large_writes(&self) -> bool {
-        self.write_bytes.get() >= LARGE_WRITE_BYTES
     }
 
     fn writes_little(&self) -> bool {
@@ -149,7 +141,7 @@ impl WriteLoad {
             && self.bytes_in_flight.get() < SHARD_WRITE_BYTES_IN_FLIGHT
     }
 
-    pub(crate) fn has_many_in_flight(&self) -> bool {
+    fn has_many_in_flight(&self) -> bool {
         self.in_flight.get() >= SHARD_WRITES_IN_FLIGHT
     }
 
@@ -187,7 +179,7 @@ impl WriteLoad {
     }
 
     /// Whether another log of the shard writes now and then, and little at a time.
-    pub(crate) fn another_wrote_little(&self, log: &LogLoad, now: Instant) -> bool {
+    fn another_wrote_little(&self, log: &LogLoad, now: Instant) -> bool {
         self.little.get().is_some_and(|(little, at)| {
             little != log.number && now.nanos_since(at) < INTERVAL_MS * 1_000_000
         })

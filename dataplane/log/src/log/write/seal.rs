@@ -110,7 +110,6 @@ impl<I: Io> Writer<I> {
 
     async fn seal(&self, segment: &Rc<ActiveSegment<I>>) -> io::Result<()> {
         let (state, io) = (&*self.state, &self.state.io);
-        state.until(|| !segment.zeroing_runs.get()).await;
         let file = segment.open(io).await?;
         io.truncate(&file, segment.bytes()).await?;
         io.sync(&file).await.map_err(never_passes)?;

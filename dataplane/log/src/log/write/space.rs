@@ -1,19 +1,14 @@
-//! Space ahead of the writes: whole extents of zeros, prepared off the append path.
+//! Space ahead of the writes: whole extents, prepared off the append path.
 //!
 //! The file grows by extents that `allocate` reserves, so a write never extends it and new space reads as zeros.
-//! A write into such space still changes metadata, which doubles the time of a small durable one (276 against 140 us at 4 KiB).
-//! So ahead of a log whose writes are small, zeros are written as well, by a background task. That task begins behind the last appended
-//! byte, names the range that it is writing, and the writer keeps out of it. A log whose writes are large does without: it would have the
-//! disk write everything twice.
+//! A durable write into such space still waits for a commit of the file system, which the journal avoids.
 
 use std::io;
-use std::ops::Range;
 use std::rc::Rc;
 
-use crate::io::{BLOCK_BYTES, FilePosition, Instant, Io, WriteDurability};
+use crate::io::{BLOCK_BYTES, FilePosition, Io, WriteDurability};
 use crate::log::limits::{
     EXTENT_BYTES_MAX, EXTENT_BYTES_MIN, SEGMENT_BYTES_MAX, SLOW_EXTENT_BYTES_MAX, SLOW_EXTENT_MS,
-    TERMINATOR_BYTES, ZEROS_AHEAD_BYTES,
 };
 use crate::log::segments::active::ActiveSegment;
 use crate::log::segments::disk_space::is_out_of_space;
@@ -53,11 +48,7 @@ impl<I: Io> Writer<I> {
 
     /// Makes the space up to `until` that the writer waits for, then lets it go on.
     pub(super) fn prepare(self: &Rc<Self>, segment: Rc<ActiveSegment<I>>, until: u64) {
-        let there = segment.file.borrow().is_some() && segment.allocated.get() >= until;
-        // If it is there, it is being zeroed, and the end of that calls the writer.
-        if !there {
-            self.begin_extending(segment, until, true);
-        }
+        self.begin_extending(segment, until, true);
     }
 
     fn begin_extending(self: &Rc<Self>, segment: Rc<ActiveSegment<I>>, until: u64, needed: bool) {
@@ -96,8 +87,6 @@ impl<I: Io> Writer<I> {
             && self.state.shared.disk.can_preallocate(extent)
         {
             self.begin_extending(Rc::clone(segment), allocated + 1, false);
-        } else if active {
-            self.zero_ahead(segment);
         }
     }
 
@@ -150,7 +139,6 @@ impl<I: Io> Writer<I> {
                 .next_extent
                 .set((extent.min(bytes) * 2).clamp(EXTENT_BYTES_MIN, EXTENT_BYTES_MAX));
         }
-        self.zero_ahead(segment);
         Ok(())
     }
 
@@ -170,7 +158,6 @@ impl<I: Io> Writer<I> {
                 .io_watch
                 .allocating(io.write(file, FilePosition(at), zeros, WriteDurability::Written))
                 .await?;
-            segment.zeroed.set(end);
             segment.allocated.set(end);
             self.submit();
         }
@@ -185,84 +172,5 @@ impl<I: Io> Writer<I> {
     fn segment_bytes_max(&self) -> u64 {
         block_ceil(self.state.config.get().segment_bytes.min(SEGMENT_BYTES_MAX))
             + BLOCK_BYTES as u64
-    }
-
-    fn zero_ahead(self: &Rc<Self>, segment: &Rc<ActiveSegment<I>>) {
-        let enough = self.zeros_ahead(segment) >= ZEROS_AHEAD_BYTES / 2;
-        if enough || self.next_to_zero(segment).is_none() || segment.zeroing_runs.replace(true) {
-            return;
-        }
-        let writer = Rc::clone(self);
-        let segment = Rc::clone(segment);
-        self.state.io.spawn(async move {
-            let result = writer.zero(&segment).await;
-            segment.zeroing.replace(None);
-            segment.zeroing_runs.set(false);
-            writer.state.changed.notify();
-            match result {
-                Ok(()) => {}
-                // The space reads as zeros without.
-                Err(error) if is_shortage(&error) => {}
-                Err(error) => return writer.poison("zero new segment space", &error),
-            }
-            writer.submit();
-        });
-    }
-
-    async fn zero(self: &Rc<Self>, segment: &Rc<ActiveSegment<I>>) -> io::Result<()> {
-        let file = segment.open(&self.state.io).await?;
-        while let Some(range) = self.next_to_zero(segment) {
-            let bytes = (range.end - range.start) as usize;
-            let Some(zeros) = self.state.shared.tails.zeros(&self.state.io, bytes) else {
-                break;
-            };
-            segment.zeroing.replace(Some(range.clone()));
-            self.count_write(bytes);
-            let (io, at) = (&self.state.io, FilePosition(range.start));
-            let begun = io.now();
-            self.state
-                .io_watch
-                .allocating(io.write(&file, at, zeros, WriteDurability::Written))
-                .await?;
-            segment.zeroing.replace(None);
-            segment.zeroed.set(range.end);
-            self.submit();
-            let ended = io.now();
-            let load = &self.state.shared.load;
-            if load.another_wrote_little(&self.schedule.load, ended) {
-                let rest = ended.nanos_since(begun);
-                io.sleep_until(Instant(ended.0.saturating_add(rest))).await;
-            }
-        }
-        // Without this the first durable write into the extent would wait for the metadata of all of it.
-        self.state.io.sync(&file).await.map_err(never_passes)
-    }
-
-    /// Zeros that are written behind the last appended byte.
-    fn zeros_ahead(&self, segment: &ActiveSegment<I>) -> u64 {
-        segment.zeroed.get().saturating_sub(segment.bytes())
-    }
-
-    /// The next range of allocated space that no append has reached, unless there are zeros enough.
-    fn next_to_zero(&self, segment: &Rc<ActiveSegment<I>>) -> Option<Range<u64>> {
-        if self.state.is_closed()
-            || self.state.progress.is_poisoned()
-            || !Rc::ptr_eq(segment, &self.state.segments.active())
-            || self.zeros_ahead(segment) >= ZEROS_AHEAD_BYTES
-            || self.schedule.load.has_large_writes()
-            // Zeros trade bandwidth for latency, which a busy disk cannot spare.
-            || self.state.shared.load.has_many_in_flight()
-            // A log that bypasses the journal has large writes, or returns to it soon.
-            || self.state.shared.journal.is_in_use()
-            // Nobody waits for a write-back.
-            || !self.journaled.pins.borrow().is_empty()
-        {
-            return None;
-        }
-        let reached = block_ceil(segment.bytes() + TERMINATOR_BYTES as u64);
-        let start = segment.zeroed.get().max(reached);
-        let most = self.state.io.buffer_bytes() as u64;
-        let end = segment.allocated.get().min(start + most);
-        (start < end).then_some(start..end)
     }
 }

@@ -86,7 +86,7 @@ impl<I: Io> Writer<I> {
         });
     }
 
-    pub(super) fn count_write(&self, bytes: usize) {
+    fn count_write(&self, bytes: usize) {
         self.state.shared.count(|counts| {
             counts.segment_writes += 1;
             counts.segment_bytes += bytes as u64;

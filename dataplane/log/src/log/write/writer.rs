@@ -214,12 +214,8 @@ impl<I: Io> Writer<I> {
         let state = &self.state;
         let is_quiet = || {
             self.write_now();
-            let is_zeroing = |segment: &Rc<ActiveSegment<I>>| segment.zeroing_runs.get();
             (self.journaled.staged.borrow().is_empty() || state.progress.is_poisoned())
                 && !self.tail.borrow().is_unwritten()
-                && !is_zeroing(&state.segments.active())
-                // A seal that runs waits for the zeroing itself.
-                && !self.seals.waiting.borrow().iter().any(is_zeroing)
                 && !self.schedule.is_extending.get()
                 && self.flush.phase.get() == FlushPhase::Idle
                 && self.seals.running.get() == 0

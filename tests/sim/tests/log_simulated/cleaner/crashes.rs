@@ -116,7 +116,6 @@ fn a_replay_after_a_swap_does_not_bring_the_old_segments_back() {
     const CLEANED: &str = "/data/topics/t/0";
     const JOURNAL: JournalOptions = JournalOptions {
         slots: 7,
-        active_logs_min: 1,
         staged_ms_max: 60_000,
     };
     for_each_seed(4, |seed| {

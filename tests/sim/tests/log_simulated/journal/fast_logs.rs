@@ -1,8 +1,8 @@
-//! A log with a high append rate bypasses the journal only if its direct writes are large.
+//! On a disk that is not full, a log with a high append rate bypasses the journal only if nobody waits for its flush.
 
 use std::ops::Range;
 
-use dataplane_log::log::limits::{JOURNAL_BYPASS_BYTES, STAGED_BYTES_MAX};
+use dataplane_log::log::limits::{FAST_LOG_BYTES, STAGED_BYTES_MAX};
 
 use super::*;
 
@@ -24,7 +24,7 @@ fn large_segments() -> LogConfig {
     }
 }
 
-fn start() -> (Simulation, Shard) {
+fn start(config: LogConfig) -> (Simulation, Shard) {
     let simulation = Simulation::new(SimOptions {
         buffers: 400,
         buffer_bytes: 256 * 1024,
@@ -34,7 +34,7 @@ fn start() -> (Simulation, Shard) {
         slots: 64,
         ..OPTIONS
     };
-    let shard = Shard::prepare_journal(Shard::boot_with(&simulation, large_segments(), options));
+    let shard = Shard::prepare_journal(Shard::boot_with(&simulation, config, options));
     // The write-backs of the idle logs would lower the mean size.
     for log in &shard.logs {
         shard.io.run(log.flush()).unwrap().unwrap();
@@ -52,7 +52,7 @@ fn produce(shard: &Shard, ms: u64, batches: usize) -> Writes {
             let next_round = shard.io.now().after_ms(2 * batches as u64);
             for log in logs {
                 for _ in 0..batches {
-                    append(log, &batch).await;
+                    append_awaited(log, &batch).await;
                 }
             }
             for log in logs {
@@ -65,7 +65,7 @@ fn produce(shard: &Shard, ms: u64, batches: usize) -> Writes {
     let counts = shard.shared.take_write_counts();
     let per_interval = counts.appended_bytes * JOURNAL_INTERVAL_MS / ms / logs.len() as u64;
     assert!(
-        per_interval > JOURNAL_BYPASS_BYTES as u64,
+        per_interval > FAST_LOG_BYTES as u64,
         "at {per_interval} bytes the logs are not fast"
     );
     Writes {
@@ -76,7 +76,7 @@ fn produce(shard: &Shard, ms: u64, batches: usize) -> Writes {
 
 #[test]
 fn fast_logs_with_small_writes_use_the_journal_and_are_written_back_in_large_pieces() {
-    let (simulation, shard) = start();
+    let (simulation, shard) = start(large_segments());
     produce(&shard, 600, 1);
     let writes = produce(&shard, 400, 1);
     assert!(
@@ -102,19 +102,15 @@ fn fast_logs_with_small_writes_use_the_journal_and_are_written_back_in_large_pie
 }
 
 #[test]
-fn fast_logs_with_large_writes_bypass_the_journal() {
-    let (_simulation, shard) = start();
-    produce(&shard, 600, 8);
-    assert_eq!(produce(&shard, 400, 8).journaled_percent, 0);
-}
-
-#[test]
-fn the_route_follows_the_queue_in_both_directions_but_not_a_short_burst() {
-    let (_simulation, shard) = start();
-    produce(&shard, 600, 1);
-    assert!(produce(&shard, 16, 8).journaled_percent >= 100);
-    produce(&shard, 200, 8);
-    assert_eq!(produce(&shard, 200, 8).journaled_percent, 0);
-    produce(&shard, 300, 1);
-    assert!(produce(&shard, 200, 1).journaled_percent >= 100);
+fn fast_logs_with_large_writes_bypass_the_journal_if_nobody_waits_for_the_disk() {
+    for write_caching in [false, true] {
+        let (_simulation, shard) = start(LogConfig {
+            write_caching,
+            flush_ms: 5,
+            ..large_segments()
+        });
+        produce(&shard, 600, 8);
+        let percent = produce(&shard, 400, 8).journaled_percent;
+        assert_eq!(percent == 0, write_caching, "{percent}");
+    }
 }

@@ -13,10 +13,7 @@ fn config() -> LogConfig {
 
 /// Every log has just rolled, with its third record, a segment that was active for `active_ms`.
 fn after_rolls(simulation: &Simulation, active_ms: u64) -> Shard {
-    let options = JournalOptions {
-        active_logs_min: 0,
-        ..OPTIONS
-    };
+    let options = JournalOptions { ..OPTIONS };
     let shard = Shard::prepare_journal(Shard::boot_with(simulation, config(), options));
     shard.produce(1..2);
     shard.pass(active_ms);

@@ -5,7 +5,7 @@ use super::*;
 const VALUE_BYTES: usize = 16_000;
 const IN_FLIGHT_MAX: i64 = 5;
 
-/// Offers each log a batch every 10 ms. Returns the bytes that were written, zeros included, as a
+/// Offers each log a batch every 10 ms. Returns the bytes that were written as a
 /// percentage of the appended ones.
 fn written_percent(shard: &Shard, rounds: usize) -> u64 {
     shard.shared.take_write_counts();
@@ -16,7 +16,7 @@ fn written_percent(shard: &Shard, rounds: usize) -> u64 {
             for log in &shard.logs {
                 let oldest = Offset(log.log_end().0 + 1 - IN_FLIGHT_MAX);
                 log.wait(oldest, Level::Flushed).await.unwrap();
-                append(log, &batch).await;
+                append_awaited(log, &batch).await;
             }
             shard.io.sleep_until(next_round).await;
         }
@@ -29,31 +29,77 @@ fn written_percent(shard: &Shard, rounds: usize) -> u64 {
     100 * (counts.journal_bytes + counts.segment_bytes) / counts.appended_bytes
 }
 
-#[test]
-fn busy_logs_leave_the_journal_while_it_saturates_the_disk() {
+fn config() -> LogConfig {
+    LogConfig {
+        segment_bytes: 1 << 30,
+        ..durable()
+    }
+}
+
+fn start() -> (Simulation, Shard) {
     let simulation = Simulation::new(SimOptions {
         buffers: 800,
         buffer_bytes: 64 * 1024,
         ..SimOptions::seeded(1)
     });
-    let config = LogConfig {
-        segment_bytes: 1 << 30,
-        ..durable()
-    };
-    let shard = Shard::with_journal(&simulation, config);
+    let shard = Shard::with_journal(&simulation, config());
     shard.shared.journal.set_extra_buffers(400);
     shard.pass(5_000);
     simulation.steady_disk(HOST);
+    (simulation, shard)
+}
 
-    for (slowness, expected) in [(1, 180..250), (100, 100..140), (1, 180..250)] {
+#[test]
+fn a_window_of_five_requests_waits_for_a_slow_disk_about_once() {
+    const REQUESTS: u64 = 250;
+    const WRITE_MS: u64 = 10;
+    let (simulation, shard) = start();
+    simulation.slow_disk(HOST, 25);
+    let log = &shard.logs[0];
+    let batch = one(&value(0, VALUE_BYTES));
+    let began = shard.io.now();
+    let producing = async {
+        for _ in 0..REQUESTS {
+            let oldest = Offset(log.log_end().0 + 1 - IN_FLIGHT_MAX);
+            log.wait(oldest, Level::Flushed).await.unwrap();
+            // The client's turn.
+            shard
+                .io
+                .sleep_until(shard.io.now().after_nanos(100_000))
+                .await;
+            append_awaited(log, &batch).await;
+        }
+    };
+    shard.io.run(producing).unwrap();
+    let windows = REQUESTS / IN_FLIGHT_MAX as u64;
+    let waits = shard.io.now().nanos_since(began) as f64 / 1e6 / (WRITE_MS * windows) as f64;
+    assert!(waits <= 1.6, "{waits}");
+}
+
+#[test]
+fn busy_logs_leave_the_journal_only_while_it_saturates_the_disk() {
+    let (simulation, shard) = start();
+    // The logs are offered 64 MB a second.
+    let disks = [
+        (1, None, 180..250),
+        (100, None, 180..250),
+        (1, Some(50_000_000), 100..140),
+        (1, None, 180..250),
+    ];
+    for (slowness, bytes_per_second, expected) in disks {
+        shard.pass(2_000);
         simulation.slow_disk(HOST, slowness);
+        simulation.limit_disk_rate(HOST, bytes_per_second);
         written_percent(&shard, 60);
         let percent = written_percent(&shard, 40);
-        assert!(expected.contains(&percent), "{slowness}: {percent}");
+        assert!(
+            expected.contains(&percent),
+            "{slowness}, {bytes_per_second:?}: {percent}"
+        );
     }
 
     let ends = |shard: &Shard| Vec::from_iter(shard.logs.iter().map(Log::log_end));
     let acknowledged = ends(&shard);
     simulation.crash(HOST, CrashKind::PowerLost);
-    assert_eq!(ends(&Shard::boot(&simulation, config)), acknowledged);
+    assert_eq!(ends(&Shard::boot(&simulation, config())), acknowledged);
 }
