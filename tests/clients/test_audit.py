@@ -29,8 +29,14 @@ def lines(cluster, kind="broker"):
     return [json.loads(line)["fields"] for log in logs for line in log.splitlines() if '"administrative change"' in line]
 
 
-def changes(cluster, name, kind="broker"):
-    return [(it["action"], it["details"], it["result"]) for it in lines(cluster, kind) if name in it["resource"]]
+def changes(cluster, name, count, kind="broker"):
+    """Waits for that many lines first, because a server may respond before its log is written."""
+
+    def found():
+        return [(it["action"], it["details"], it["result"]) for it in lines(cluster, kind) if name in it["resource"]]
+
+    wait_until(lambda: len(found()) >= count, f"{count} audit lines")
+    return found()
 
 
 def set_config(client, topic, key, value, **options):
@@ -55,7 +61,7 @@ def test_the_life_of_a_topic_names_its_user_once_for_each_change(secured, topic)
         alice.call("AlterPartitionReassignments", 0, topics=moves, timeout_ms=30_000)
         alice.call("ElectLeaders", 2, election_type=1, topic_partitions=[{"topic": topic, "partitions": [0]}], timeout_ms=30_000)
         alice.call("DeleteTopics", 6, topics=[{"name": None, "topic_id": topic_id}], timeout_ms=30_000)
-    granted, *made, deleted = changes(secured, topic)
+    granted, *made, deleted = changes(secured, topic, 9)
     assert granted[0] == "create_acl" and "User:alice" in granted[1]
     assert made == [
         ("create_topic", "partitions=1 replicas=1 retention.ms=60000", "done"),
@@ -69,7 +75,7 @@ def test_the_life_of_a_topic_names_its_user_once_for_each_change(secured, topic)
     assert deleted[0] == "delete_topic" and deleted[2] == "done"
     actors = [(it["principal"], it["address"], it["client_id"]) for it in lines(secured) if topic in it["resource"]]
     assert set(actors[1:]) == {("User:alice", address, "tool\nforged")}
-    assert not changes(secured, topic, "controller")
+    assert not changes(secured, topic, 0, "controller")
 
 
 def test_each_item_of_a_request_has_its_own_result(secured, topic):
@@ -92,7 +98,7 @@ def test_users_quotas_and_acls_are_logged_without_secrets(secured):
     with secured.admin() as admin:
         entity = [{"entity_type": "user", "entity_name": user}]
         admin.call("AlterClientQuotas", 1, entries=[{"entity": entity, "ops": [{"key": "producer_byte_rate", "value": 1024.0}]}])
-    found = changes(secured, user)
+    found = changes(secured, user, 5)
     assert [it[0] for it in found] == ["alter_user", "alter_user", "create_acl", "delete_acls", "alter_quota"]
     assert [it[1] for it in found[:2] + found[4:]] == ["SCRAM-SHA-256", "SCRAM-SHA-512", "producer_byte_rate=1024"]
     assert f"User:{user}" in found[3][1].partition(" deleted=1 ")[2]
@@ -112,12 +118,12 @@ def test_deleted_offsets_and_groups_are_logged(secured, topic):
         wait_until(commit, "the commit")
         admin.call("OffsetDelete", 0, group_id=group, topics=[{"name": topic, "partitions": [{"partition_index": 1}]}] * 100)
         admin.call("DeleteGroups", 2, groups_names=[group, f"{group}-missing"])
-    assert changes(secured, group) == [("delete_offsets", f"topic={topic} partitions=[1]", "done"), ("delete_group", "", "done")]
+    assert changes(secured, group, 2) == [("delete_offsets", f"topic={topic} partitions=[1]", "done"), ("delete_group", "", "done")]
 
 
 def test_the_leading_controller_logs_an_operators_command(secured):
     secured.operate("configs", "set", "num.partitions=7")
-    (line,) = (it for it in lines(secured, "controller") if it["details"] == "num.partitions=7")
+    (line,) = wait_until(lambda: [it for it in lines(secured, "controller") if it["details"] == "num.partitions=7"], "the line")
     assert (line["principal"], line["action"], line["resource"], line["result"]) == ("Operator", "alter_broker", "*", "done")
     assert line["address"].startswith("127.0.0.1:")
 
@@ -128,7 +134,7 @@ def test_a_change_without_a_response_is_logged_as_unknown(topic):
         os.kill(cluster.pid("controller"), signal.SIGSTOP)
         response = admin.call("DeleteTopics", 5, topic_names=[topic], timeout_ms=1)
         assert response["responses"][0]["error_code"] != 0
-        assert [(it[0], it[2]) for it in changes(cluster, topic)] == [("create_topic", "done"), ("delete_topic", "unknown")]
+        assert [(it[0], it[2]) for it in changes(cluster, topic, 2)] == [("create_topic", "done"), ("delete_topic", "unknown")]
 
 
 def test_unknown_configs_are_hidden_and_padding_hides_nothing(secured, topic):
@@ -139,7 +145,7 @@ def test_unknown_configs_are_hidden_and_padding_hides_nothing(secured, topic):
         values = {"delete.retention.ms": "0" * 30_000 + "5", "retention.ms": "1", "segment.ms": "0" * 30_000 + "7"}
         configs = [{"name": key, "config_operation": 0, "value": value} for key, value in values.items()]
         admin.call("IncrementalAlterConfigs", 1, resources=[{"resource_type": 2, "resource_name": topic, "configs": configs}])
-    refused, _, (_, details, result) = changes(secured, topic)
+    refused, _, (_, details, result) = changes(secured, topic, 3)
     assert refused[1].endswith(" basic.auth.user.info=[hidden]") and "hunter2" not in secured.log()
     assert result == "done" and re.fullmatch(r"delete.retention.ms=0+\.+0+5 retention.ms=1 segment.ms=0+\.+0+7", details)
 
@@ -148,4 +154,4 @@ def test_a_deletion_that_finds_nothing_may_have_been_its_own_repetition(secured)
     user = f"user-{uuid.uuid4().hex}"
     with secured.admin() as admin:
         admin.call("AlterUserScramCredentials", 0, deletions=[{"name": user, "mechanism": 1}])
-    assert changes(secured, user) == [("alter_user", "-SCRAM-SHA-256", "unknown")]
+    assert changes(secured, user, 1) == [("alter_user", "-SCRAM-SHA-256", "unknown")]

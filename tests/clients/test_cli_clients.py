@@ -87,7 +87,8 @@ def test_many_connections_are_listed_whole_and_their_names_stay_text(secured, fl
         address = "{}:{}".format(*silent.socket.getsockname())
         rows = result("clients", "--connections", "--broker", 1, *flags)
         assert len({it["address"] for it in rows if it["client_id"] == name[:256]}) == 600
-        assert [it["principal"] for it in rows if it["address"] == address] == [None]
+        # The kernel may give the same local port to a connection to the other listener.
+        assert [it["principal"] for it in rows if (it["address"], it["listener"]) == (address, "CLIENT")] == [None]
         table = output("clients", *flags)
         assert b"\x1b" not in table and max(map(len, table.splitlines())) < 250
 

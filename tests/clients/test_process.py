@@ -195,7 +195,7 @@ def unmounted(directory):
 
 @pytest.fixture
 def small_disk(cluster):
-    """Puts a file system of 96 MB under the broker's data, where this user may mount one."""
+    """Puts a file system with 96 MB beside the journals under the broker's data, where this user may mount one."""
     directory = cluster.data / "broker-1"
     image = cluster.data / "small-disk.img"
     cluster.kill("broker")
@@ -203,7 +203,8 @@ def small_disk(cluster):
     try:
         image.write_bytes(b"")
         with image.open("r+b") as file:
-            file.truncate(96 << 20)
+            # Each journal that an earlier test has caused also has a reserve of its size.
+            file.truncate((96 << 20) + 2 * sum(it.stat().st_size for it in directory.rglob("*.journal")))
         try:
             made = subprocess.run(["mkfs.ext4", "-q", image], capture_output=True).returncode == 0
         except FileNotFoundError:
