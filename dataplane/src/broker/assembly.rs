@@ -46,6 +46,8 @@ pub struct Shape {
     pub shards: usize,
     /// Pooled buffers of each shard, for recent and for old bytes.
     pub buffers: usize,
+    /// How many of them may be lent to connections.
+    pub in_place_buffers: usize,
     pub budgets: Budgets,
     pub settings: ShardSettings,
     /// The size of each preallocated segment. The simulator's are smaller than the setting allows.
@@ -230,6 +232,7 @@ impl<I: Io> ShardSeat<I> {
             keeps.then(|| KeptMemory::new(&shape.data, answered_max as u64)),
         );
         log_shared.set_broker_budgets(common.budgets.clone());
+        log_shared.in_place.set_limit(shape.in_place_buffers);
         log_shared.set_synced_segments(self.synced_segments);
         let tail_bytes = shape.buffers * io.buffer_bytes();
         (log_shared.disk).configure(&shape.data, id.0, shape.shards, tail_bytes);
@@ -312,8 +315,13 @@ pub(super) fn journal_slots(buffers: usize) -> usize {
     let largest_batch = BATCH_BYTES_MAX.div_ceil(TAIL_BUFFER_BYTES - BLOCK_BYTES) + 1;
     // One more holds zeros, and one a write-back.
     (tail * 7 / 16)
-        .min(tail - largest_batch - 2)
+        .min(tail - largest_batch - 2 - in_place_buffers(buffers))
         .min(JOURNAL_SLOTS_MAX)
+}
+
+/// How many of a shard's buffers connections may receive into: at least two batches of 1 MB.
+pub(super) fn in_place_buffers(buffers: usize) -> usize {
+    buffers / 16
 }
 
 /// How many of a shard's buffers hold old bytes on their way to consumers.

@@ -272,6 +272,7 @@ fn shape(config: &BrokerConfig, disk: DiskId, connections_max: usize) -> Shape {
         data: config.data.clone(),
         shards: config.sizing.shards,
         buffers: buffers_of_shard(config),
+        in_place_buffers: assembly::in_place_buffers(buffers_of_shard(config)),
         budgets: config.sizing.budgets,
         settings: config.shard.clone(),
         spare_segment_bytes: config.shard.spare_segment_bytes(),

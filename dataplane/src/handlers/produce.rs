@@ -3,6 +3,7 @@
 //! [`begin`] runs in the connection's reader and appends; [`PendingProduce::settle`] runs in its writer and waits. Batches for
 //! the partitions of another shard are checked here and go there together, by pointer (`produce/remote.rs`).
 
+mod in_place;
 mod lookahead;
 mod messages;
 mod pending;
@@ -12,6 +13,7 @@ mod tickets;
 mod traffic;
 mod walk;
 
+pub(crate) use in_place::ProduceBatches;
 pub(crate) use pending::Answered;
 pub use pending::PendingProduce;
 pub(crate) use traffic::Traffic;

@@ -248,6 +248,14 @@ pub(super) fn end_bundle(bytes: &mut Vec<u8>, start: usize, spliced: usize) {
     .end();
 }
 
+/// Reads an `Append` from after its length to its records, and returns its slot.
+pub(super) fn read_append_header(reader: &mut Reader<'_>) -> Option<Slot> {
+    reader.read_u8().ok().filter(|kind| *kind == APPEND)?;
+    let slot = slot(reader).ok()?;
+    let _high_watermark = offset(reader).ok()?;
+    Some(slot)
+}
+
 /// The frames of a bundle, or any other frame alone. It ends after an error.
 pub(super) struct Frames<'a> {
     reader: Reader<'a>,

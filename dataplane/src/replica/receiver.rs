@@ -10,16 +10,18 @@ use std::rc::Rc;
 use control_api::ids::LeaderEpoch;
 use foldhash::HashMap;
 use smallvec::SmallVec;
-use wire::{Reader, Scratch};
+use wire::{BatchHeader, Reader, Scratch};
 
 use super::fencing::Following;
 use super::followed::{Followed, standing};
 use super::invariants;
 use super::link::Link;
-use super::protocol::{Frames, ProtocolError, Refusal, STORED_MAX, Slot, ToFollower, ToLeader};
+use super::protocol::{
+    Frames, ProtocolError, Refusal, STORED_MAX, Slot, ToFollower, ToLeader, read_append_header,
+};
 use super::repair::read_for_repair;
-use crate::connection::frame::FrameError;
-use crate::io::{Gather, GatherPart, Io};
+use crate::connection::frame::{BatchFinder, FrameError};
+use crate::io::{BufferLoan, Gather, GatherPart, Io};
 use crate::log::Offset;
 use crate::metrics::health::ReplicaEvent;
 use crate::partition::leader::stream_updates::News;
@@ -48,9 +50,28 @@ pub enum StreamError {
     Moved,
 }
 
+type Slots<I> = Rc<RefCell<HashMap<Slot, Rc<Followed<I>>>>>;
+
+/// Finds the first batch of an `Append`. A leader sends each large batch in one of its own.
+struct AppendedBatch<I: Io> {
+    slots: Slots<I>,
+}
+
+impl<I: Io> BatchFinder for AppendedBatch<I> {
+    fn first(&mut self, received: &[u8]) -> Option<BufferLoan> {
+        let mut reader = Reader::new(received);
+        let slot = read_append_header(&mut reader)?;
+        let received_bytes = reader.remaining();
+        let header = BatchHeader::parse(&reader.read_array().ok()?);
+        let followed = self.slots.borrow().get(&slot).cloned()?;
+        let appender = followed.partition.log().appender();
+        appender.lend_buffers(header.batch_bytes().ok()?, received_bytes)
+    }
+}
+
 struct Receiver<I: Io> {
     shard: Rc<Shard<I>>,
-    slots: RefCell<HashMap<Slot, Rc<Followed<I>>>>,
+    slots: Slots<I>,
     news: Rc<News>,
     /// Encoded answers that wait to be sent.
     answers: RefCell<Vec<u8>>,
@@ -61,7 +82,7 @@ struct Receiver<I: Io> {
 pub(super) async fn run<I: Io>(shard: &Rc<Shard<I>>, link: &Link<I>) -> StreamError {
     let receiver = Receiver {
         shard: shard.clone(),
-        slots: RefCell::default(),
+        slots: Rc::default(),
         news: Rc::default(),
         answers: RefCell::default(),
         repair_lines: LogLimit::default(),
@@ -81,6 +102,8 @@ impl<I: Io> Drop for Receiver<I> {
 impl<I: Io> Receiver<I> {
     async fn take_frames(&self, link: &Link<I>) -> Result<(), StreamError> {
         let frames = &mut link.reader();
+        let slots = Rc::clone(&self.slots);
+        frames.receive_in_place(AppendedBatch { slots });
         while let Some(frame) = link.receive(frames).await? {
             let parts: SmallVec<[&[u8]; 8]> = frame.parts().collect();
             let scratch = Scratch::new();

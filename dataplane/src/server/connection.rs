@@ -13,7 +13,7 @@
 use crate::connection::frame::{FrameError, FrameReader};
 use crate::connection::outbox::Outbox;
 use crate::connection::stream::Stream;
-use crate::handlers::produce::Traffic;
+use crate::handlers::produce::{ProduceBatches, Traffic};
 use crate::io::{Gather, GatherPart, Instant, Io};
 use crate::limits::*;
 use crate::metrics::{ShardMetrics, Stage};
@@ -236,6 +236,7 @@ async fn read_requests<I: Io>(
         login::log(clients, &client.peer, &reason);
         return Err(RequestError::Unauthenticated(reason));
     }
+    frames.receive_in_place(ProduceBatches::new(clients.shard.clone()));
     let activity = client.peer.activity();
     if let Some(activity) = activity {
         activity.principal.set(client.peer.principal().as_str());

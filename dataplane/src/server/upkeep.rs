@@ -185,6 +185,7 @@ fn publish_writes<I: Io>(shard: &Shard<I>, label: &str) {
     let counts = shard.log_shared.take_write_counts();
     for (family, count) in [
         (&families.appended_bytes, counts.appended_bytes),
+        (&families.copied_bytes, counts.copied_bytes),
         (&families.segment_writes, counts.segment_writes),
         (&families.segment_bytes, counts.segment_bytes),
         (&families.journal_writes, counts.journal_writes),

@@ -23,6 +23,7 @@ pub mod marker;
 pub mod messages;
 #[cfg(test)]
 mod oracle;
+mod produce_scan;
 mod reader;
 mod record;
 mod record_walk;
@@ -44,6 +45,7 @@ pub use batch_header::{
 pub use error::ErrorCode;
 pub use frame::{FRAME_LENGTH_BYTES, FrameError, frame_length};
 pub use header::{RequestHeader, ResponseHeader};
+pub use produce_scan::{ProduceScan, ScannedTopic};
 pub use reader::{DecodeError, Reader, Scratch};
 pub use record::{Header, Headers, Record, RecordError, RecordIter};
 pub use record_walk::{NO_TIMESTAMP, RecordTimes, RecordWalk};

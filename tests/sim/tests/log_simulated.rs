@@ -12,6 +12,8 @@ mod corruption;
 mod crashes;
 #[path = "log_simulated/files.rs"]
 mod files;
+#[path = "log_simulated/in_place.rs"]
+mod in_place;
 #[path = "log_simulated/index_memory.rs"]
 mod index_memory;
 #[path = "log_simulated/interim.rs"]
@@ -90,6 +92,7 @@ async fn open(io: &SimIo, config: LogConfig) -> Log<SimIo> {
     let kept = io.replay(Path::new(DATA)).await;
     let shared = LogShared::new(Vec::new(), SpareSegments::none(), kept);
     shared.set_synced_segments(io.synced_segments());
+    shared.in_place.set_limit(4);
     open_beside(io, &shared, DIRECTORY, config).await
 }
 
@@ -161,7 +164,23 @@ fn try_append_for(
     bytes: &[u8],
     acknowledgement: Acknowledgement,
 ) -> Result<Appended, AppendError> {
-    let batch = Batch::first(&Records::from_slice(bytes)).unwrap();
+    // Half of the larger batches are received in place, if the shard lends buffers.
+    let received = (bytes.len() % 2 == 1).then(|| in_place::Received::new(log, bytes));
+    match (received.flatten()).map(|it| it.try_append(log, acknowledgement)) {
+        // A connection keeps its loan while it waits for room, but these callers do not.
+        None | Some(Err(AppendError::Busy)) => {
+            try_append_records(log, &Records::from_slice(bytes), acknowledgement)
+        }
+        Some(result) => result,
+    }
+}
+
+fn try_append_records(
+    log: &Log<SimIo>,
+    records: &Records<'_>,
+    acknowledgement: Acknowledgement,
+) -> Result<Appended, AppendError> {
+    let batch = Batch::first(records).unwrap();
     // Only a broker writes markers, so the validation of clients' batches refuses them.
     match batch.header.attributes.is_control() {
         true => batch.check_crc().unwrap(),

@@ -190,6 +190,7 @@ async fn run(
         data,
         shards: options.shards,
         buffers: options.tail_buffers + OLD_BUFFERS,
+        in_place_buffers: options.tail_buffers / 4,
         settings: ShardSettings {
             spare_segments: options.spares * options.shards,
             connections_max_idle_ms: CONNECTIONS_IDLE_MS_MAX as i64,

@@ -380,12 +380,15 @@ fn note_sent(work: &Work, place: &Place, values: &[Vec<u8>]) {
 }
 
 /// Of a record. A large one may fill a buffer, or need a second one, by what its log has in its last block.
+/// The largest are received in place.
 fn draw_bytes(habits: &Habits, customer: &Customer) -> usize {
     if habits.kinds.has(Kind::Recycling) {
         return customer.draw(RECYCLING_RECORD_BYTES_MAX) as usize;
     }
     match habits.has_large_batches && customer.draw(LARGE_ONE_IN) == 0 {
-        true => TAIL_BUFFER_BYTES - customer.draw(3 * BLOCK_BYTES as u64) as usize,
+        true => {
+            TAIL_BUFFER_BYTES + 2 * BLOCK_BYTES - customer.draw(5 * BLOCK_BYTES as u64) as usize
+        }
         false => customer.draw(RECORD_BYTES_MAX) as usize,
     }
 }

@@ -8,6 +8,7 @@
 //! memory that no one changes any more.
 
 pub mod budget;
+mod in_place;
 pub mod objects;
 mod open_files;
 pub mod pressure;
@@ -21,6 +22,7 @@ use std::path::Path;
 
 pub use budget::{Charge, MemoryBudget};
 pub use control_api::clock::{ClockReading, ClusterClock};
+pub use in_place::{BufferLoan, InPlaceBuffers};
 
 pub use ::ring::directory::VolumeBytes;
 pub use ::ring::memory::{Buffer, Pool, Slice, WriteLease};

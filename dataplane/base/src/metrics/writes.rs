@@ -7,6 +7,7 @@ use super::corruption::register;
 #[derive(Clone)]
 pub struct WriteFamilies {
     pub appended_bytes: IntCounterVec,
+    pub copied_bytes: IntCounterVec,
     pub segment_writes: IntCounterVec,
     pub segment_bytes: IntCounterVec,
     pub journal_writes: IntCounterVec,
@@ -28,6 +29,10 @@ impl WriteFamilies {
             appended_bytes: counter(
                 "millrace_log_appended_bytes_total",
                 "Bytes of batches appended as leader or follower. Segment and journal bytes written, divided by this, is the write amplification.",
+            )?,
+            copied_bytes: counter(
+                "millrace_log_copied_bytes_total",
+                "Bytes of batches copied into the journal or a log's write buffers.",
             )?,
             segment_writes: counter("millrace_segment_writes_total", "Writes to segment files.")?,
             segment_bytes: counter(

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use control_api::ids::LeaderEpoch;
 use wire::{BATCH_HEADER_BYTES, Batch, TimestampType};
 
-use crate::io::{ClockReading, Io};
+use crate::io::{BufferLoan, ClockReading, Io};
 use crate::log::arrivals::is_backdated;
 use crate::log::checkpointer::Checkpointer;
 use crate::log::format::stamp::{Stamp, stamped_header};
@@ -43,7 +43,7 @@ pub struct Appender<'a, I: Io> {
 }
 
 impl<I: Io> Appender<'_, I> {
-    /// As the leader in `epoch`: takes a batch that was validated, gives it the next offsets and copies it once. Nothing changes on an
+    /// As the leader in `epoch`: takes a batch that was validated, gives it the next offsets and copies it at most once. Nothing changes on an
     /// error; after [`AppendError::Busy`], await [`Self::room`] and try again.
     #[inline]
     pub fn append_as_leader(
@@ -72,7 +72,7 @@ impl<I: Io> Appender<'_, I> {
         self.append_stamped(batch, stamp, acknowledgement, clock, clock.latest_ms)
     }
 
-    /// As a follower: takes a batch of the leader's log as it is, with its offsets and epoch, and copies it once. It begins at the log's
+    /// As a follower: takes a batch of the leader's log as it is, with its offsets and epoch, and copies it at most once. It begins at the log's
     /// end.
     pub fn append_as_follower(
         &self,
@@ -101,6 +101,12 @@ impl<I: Io> Appender<'_, I> {
             .borrow_mut()
             .begin(stamp.epoch, stamp.base_offset);
         Ok(taken)
+    }
+
+    /// Buffers in which to receive the rest of a batch of `bytes` bytes, of which `received_bytes`
+    /// are here. They are not copied if it is this log's next batch.
+    pub fn lend_buffers(&self, bytes: usize, received_bytes: usize) -> Option<BufferLoan> {
+        self.writer.lend_buffers(bytes, received_bytes)
     }
 
     /// As a follower: the batches below this offset were committed before they were sent, possibly long ago.

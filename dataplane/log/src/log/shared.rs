@@ -4,7 +4,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use crate::io::{Buffer, Instant};
+use crate::io::{Buffer, InPlaceBuffers, Instant};
 use crate::log::budgets::BrokerBudgets;
 use crate::log::journal::handle::Journal;
 use crate::log::limits::DELETIONS_AT_ONCE;
@@ -29,6 +29,7 @@ const RETRY_LOOKUPS_AT_ONCE: usize = 4;
 pub struct LogShared {
     pub producers: Rc<ProducerBudget>,
     pub(crate) tails: TailCache,
+    pub in_place: Rc<InPlaceBuffers>,
     pub(crate) chunks: ChunkCache,
     pub slice_lists: SliceLists,
     pub spares: SpareSegments,
@@ -59,7 +60,7 @@ pub struct LogShared {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WriteCounts {
     pub appended_bytes: u64,
-    /// These include the zeros that are written ahead of the batches.
+    pub copied_bytes: u64,
     pub segment_writes: u64,
     pub segment_bytes: u64,
     pub journal_writes: u64,
@@ -94,6 +95,7 @@ impl LogShared {
         Rc::new(LogShared {
             producers: Rc::default(),
             tails: TailCache::default(),
+            in_place: Rc::default(),
             chunks: ChunkCache::new(chunk_buffers),
             slice_lists: SliceLists::default(),
             spares,

@@ -11,17 +11,19 @@
 //! leaves in receive buffers would have to be copied out of them.
 
 mod decrypted;
+mod large;
 
+use self::large::{LargeReceive, Progress};
 use crate::connection::frame_memory::{LargeBuffer, SharedRecords};
-use crate::connection::sender_watch::SenderWatch;
 use crate::connection::stream::Stream;
-use crate::io::{Buffer, Charge, Instant, Io, Slice};
+use crate::io::{Buffer, BufferLoan, Charge, Instant, Io, Slice};
 use crate::limits::*;
 use crate::task::pace;
 use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
 
+pub use self::large::BatchFinder;
 pub use crate::connection::frame_memory::FrameMemory;
 
 /// Why a connection's bytes make no frame. Each ends the connection.
@@ -49,6 +51,8 @@ pub struct Frame {
     pieces: Vec<Slice>,
     /// Of memory that is its own, which `pieces` view.
     own: Option<LargeBuffer>,
+    /// For the pieces that were received into the buffers of logs.
+    loans: Box<[BufferLoan]>,
     /// `own` is from the budget of parked frames. It is not shared, or one slow partition could use that budget up.
     is_parked: bool,
     /// For the receive buffers that it keeps while it waits.
@@ -125,6 +129,7 @@ impl Frame {
     pub fn clear(&mut self) {
         self.head = Vec::new();
         self.pieces.clear();
+        self.loans = Box::default();
         (self.own, self.pinned, self.copied) = (None, None, None);
     }
 
@@ -210,6 +215,7 @@ pub struct FrameReader<I: Io> {
     decrypting: Option<LargeBuffer>,
     /// With TLS: a read that cannot be resumed is under way, or was dropped.
     is_interrupted: bool,
+    finder: Option<Box<dyn BatchFinder>>,
 }
 
 impl<I: Io> FrameReader<I> {
@@ -232,7 +238,13 @@ impl<I: Io> FrameReader<I> {
             spare_head: Vec::new(),
             decrypting: None,
             is_interrupted: false,
+            finder: None,
         }
+    }
+
+    /// From now on, large batches are received into the buffers of their logs.
+    pub fn receive_in_place(&mut self, finder: impl BatchFinder + 'static) {
+        self.finder = Some(Box::new(finder));
     }
 
     /// Limits the length of the frames that follow. `None` restores the shard's limit.
@@ -470,6 +482,7 @@ impl<I: Io> FrameReader<I> {
             head,
             pieces,
             own: None,
+            loans: Box::default(),
             is_parked: false,
             pinned: None,
             copied: self.copied.take(),
@@ -484,50 +497,26 @@ impl<I: Io> FrameReader<I> {
         // What has arrived in receive buffers is received again, step by step as memory is counted for it.
         self.release_buffers();
         let start = self.cut(self.available.min(bytes));
-        let mut uncharged = start.bytes();
         if let Some(buffer) = &mut own.buffer {
             start
                 .parts()
                 .for_each(|part| buffer.extend_from_slice(part));
         }
         self.recycle(start);
-        let mut sender = SenderWatch::default();
-        while let Some(buffer) = own.buffer.take() {
-            let missing = bytes - buffer.len();
-            if missing == 0 {
-                self.received = self.io.now();
-                self.turns += 1;
-                let mut pieces = std::mem::take(&mut self.spare_pieces);
-                pieces.push(buffer.slice(0..bytes));
-                own.buffer = Some(buffer);
-                return Ok(Frame {
-                    head: Vec::new(),
-                    pieces,
-                    own: Some(own),
-                    is_parked: false,
-                    pinned: None,
-                    copied: None,
-                });
-            }
-            let step = missing.min(self.memory.step_bytes(&own, buffer.len()));
-            self.memory
-                .charge_step(&self.io, &mut own, uncharged + step)
-                .await;
-            uncharged = 0;
-            let receiving = self.stream.receive_into(&self.io, buffer, step);
-            let is_contended = || self.memory.is_contended(&own);
-            let watched = sender.receive(&self.io, self.stream.socket(), is_contended, receiving);
-            let (received, buffer) = watched.await.ok_or(FrameError::Stalled)?;
-            own.buffer = Some(buffer);
-            if received? < step {
-                return Err(FrameError::Truncated);
-            }
-            // Memory that is touched for the first time takes long, so frames of many steps take turns.
-            if step < missing {
-                pace::give_way().await;
-            }
-        }
-        unreachable!("the receive buffer was not returned")
+        let receive = LargeReceive {
+            io: &self.io,
+            stream: &self.stream,
+            memory: &self.memory,
+            own,
+            frame_bytes: bytes,
+            progress: Progress::default(),
+        };
+        let finder = (self.finder.as_mut()).filter(|_| bytes > FRAME_BYTES_HELD_MAX);
+        let pieces = std::mem::take(&mut self.spare_pieces);
+        let frame = receive.finish(finder, pieces).await?;
+        self.received = self.io.now();
+        self.turns += 1;
+        Ok(frame)
     }
 }
 

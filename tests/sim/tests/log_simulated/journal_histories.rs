@@ -234,6 +234,7 @@ fn history(seed: u64) -> u64 {
         }));
         for (shard, (io, shared)) in shards.iter().enumerate() {
             shared.set_synced_segments(first.synced_segments());
+            shared.in_place.set_limit(4);
             journal::start(
                 io,
                 shared,

@@ -1,6 +1,6 @@
 //! The newest bytes of a log in memory, and which of them are on their way to the file.
 //!
-//! Appends copy batches in, the writer asks for the next write, readers slice what they find. Nothing here waits or does I/O.
+//! Appends copy batches in or link their buffers, the writer asks for the next write, readers slice what they find. Nothing here waits or does I/O.
 //!
 //! ```text
 //!  segment file   ... |  written  |  in flight  |  unsubmitted  | zeros
@@ -180,10 +180,8 @@ impl<I: Io> Tail<I> {
         &mut self,
         segment: &Rc<ActiveSegment<I>>,
         parts: impl Iterator<Item = &'a [u8]>,
-        next_offset: Offset,
         fresh: &mut Vec<Buffer>,
-    ) -> usize {
-        let buffers_before = fresh.len();
+    ) {
         let mut parts = parts.filter(|part| !part.is_empty());
         let mut next = parts.next();
         while next.is_some() {
@@ -219,9 +217,30 @@ impl<I: Io> Tail<I> {
             }
             segment.buffered.set(segment.buffered.get() + taken as u64);
         }
+    }
+
+    /// Makes a filled buffer the newest one. The log must end at a block.
+    pub(crate) fn link(&mut self, segment: &Rc<ActiveSegment<I>>, buffer: Buffer) {
+        let bytes = buffer.len();
+        assert!(self.carried(segment) == 0 && bytes + BLOCK_BYTES <= buffer.capacity());
+        self.push_buffer(segment, buffer);
+        self.push_run(segment, 0);
+        let (run, _) = self.newest().expect("a run was just begun");
+        run.bytes = bytes;
+        if self.is_noted() {
+            notes::grown(self.newest_notes(), 0, bytes);
+        }
+        segment.buffered.set(segment.buffered.get() + bytes as u64);
+    }
+
+    /// The bytes so far end with a whole batch.
+    pub(crate) fn end_batch(&mut self, next_offset: Offset) {
         let (run, _) = self.newest().expect("a batch should not be empty");
         run.next_offset = next_offset;
-        buffers_before - fresh.len()
+    }
+
+    pub(crate) fn buffer_count(&self) -> usize {
+        self.buffers.len()
     }
 
     /// The next write that may begin, if `prepared` says that its blocks may be written.
@@ -250,6 +269,20 @@ impl<I: Io> Tail<I> {
         let start = block_floor(from as u64);
         let shared = self.shared_until(&run.segment, run.base + start);
         let begin = shared.map_or(from, |until| until.saturating_sub(run.base) as usize);
+        if !last && shared.is_some_and(|until| end <= until) {
+            // All of it lies in a block that is being written, which must not delay the next runs.
+            self.pieces.push_back(Piece {
+                segment: Rc::clone(&run.segment),
+                run: number,
+                from,
+                to,
+                blocks: run.base + start..end,
+                state: PieceState::Waiting,
+                next_offset: Some(run.next_offset),
+            });
+            self.runs[index].submitted = to;
+            return self.next_write(limits, prepared);
+        }
         // A full run goes at once; what may still grow only if it is worth a write of its own.
         let enough = if last {
             begin + PIPELINED_WRITE_BYTES_MIN
@@ -580,12 +613,8 @@ impl<I: Io> Tail<I> {
             let buffer = fresh
                 .pop()
                 .expect("enough write buffers should have been reserved");
-            if let Some(name) = &self.name {
-                name.begin_buffer(buffer.notes(), segment.segment.base);
-            }
-            self.buffers.push_back(buffer);
+            self.push_buffer(segment, buffer);
         }
-        let number = self.first_buffer + self.buffers.len() as u64 - 1;
         let buffer = self
             .buffers
             .back_mut()
@@ -602,6 +631,21 @@ impl<I: Io> Tail<I> {
             }
         }
         self.partial.clear();
+        self.push_run(segment, start);
+    }
+
+    fn push_buffer(&mut self, segment: &ActiveSegment<I>, buffer: Buffer) {
+        if let Some(name) = &self.name {
+            name.begin_buffer(buffer.notes(), segment.segment.base);
+        }
+        self.buffers.push_back(buffer);
+    }
+
+    /// Begins a run at this byte of the newest buffer, where the log's partial block lies.
+    fn push_run(&mut self, segment: &Rc<ActiveSegment<I>>, start: usize) {
+        let position = segment.buffered.get();
+        let carried = self.carried(segment);
+        let number = self.first_buffer + self.buffers.len() as u64 - 1;
         if self.name.is_some() {
             notes::begin_run(self.newest_notes(), start, block_floor(position), carried);
         }

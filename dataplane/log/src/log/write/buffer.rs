@@ -1,10 +1,13 @@
 //! Finds memory for a batch and copies it there: into the shard's journal, or into the log's tail.
 
 use std::cell::RefCell;
+use std::iter;
 use std::ops::Range;
 use std::rc::{Rc, Weak};
 
-use crate::io::{Buffer, Io};
+use wire::BATCH_HEADER_BYTES;
+
+use crate::io::{BLOCK_BYTES, Buffer, BufferLoan, Io};
 use crate::log::journal::policy::Route;
 use crate::log::limits::{BATCH_BYTES_MAX, UNWRITTEN_BUFFERS_MAX};
 use crate::log::memory::backlog::Keeper;
@@ -55,9 +58,10 @@ impl<I: Io> Writer<I> {
         let offsets = state.progress.log_end()..next_offset;
         state.progress.appended(next_offset);
         state.owner.appended();
-        state
-            .shared
-            .count(|counts| counts.appended_bytes += bytes as u64);
+        state.shared.count(|counts| {
+            counts.appended_bytes += bytes as u64;
+            counts.copied_bytes += bytes as u64;
+        });
         self.note_activity(bytes, &offsets);
         self.count_unallocated(&segment, segment.bytes() + bytes as u64);
         if route == Route::Journal {
@@ -201,7 +205,33 @@ impl<I: Io> Writer<I> {
         true
     }
 
-    /// The buffers must be reserved.
+    /// Lends buffers for the rest of the batch that is expected next, from a block boundary on.
+    pub(crate) fn lend_buffers(&self, bytes: usize, received_bytes: usize) -> Option<BufferLoan> {
+        let state = &*self.state;
+        let tails = &state.shared.tails;
+        // Appends that wait for memory go first.
+        if tails.gathering.is_locked() {
+            return None;
+        }
+        let carried = (state.segments.active().bytes() % BLOCK_BYTES as u64) as usize;
+        // An append rewrites the header, so that is always copied.
+        let first_block_end = carried + received_bytes.max(BATCH_HEADER_BYTES);
+        let copied_bytes = first_block_end.next_multiple_of(BLOCK_BYTES) - carried;
+        let take_buffer = || loop {
+            let buffer = state.io.take_buffer();
+            if buffer.is_some() || !tails.evict() {
+                return buffer;
+            }
+        };
+        state.shared.in_place.lend(
+            copied_bytes - received_bytes,
+            bytes.checked_sub(copied_bytes)?,
+            state.io.buffer_bytes(),
+            take_buffer,
+        )
+    }
+
+    /// The buffers must be reserved. Parts that were received in place are not copied.
     #[inline]
     pub(super) fn copy_to_tail<'a>(
         self: &Rc<Self>,
@@ -209,11 +239,27 @@ impl<I: Io> Writer<I> {
         parts: impl Iterator<Item = &'a [u8]>,
         next_offset: Offset,
     ) {
+        let shared = &self.state.shared;
         let mut reserved = self.reserved.borrow_mut();
-        let begun = (self.tail.borrow_mut()).append(segment, parts, next_offset, &mut reserved);
-        for _ in 0..begun {
+        let mut tail = self.tail.borrow_mut();
+        let buffers_before = tail.buffer_count();
+        if shared.in_place.has_filled() {
+            for part in parts {
+                let is_aligned = segment.buffered.get().is_multiple_of(BLOCK_BYTES as u64);
+                if is_aligned && let Some(buffer) = shared.in_place.take(part) {
+                    shared.count(|counts| counts.copied_bytes -= part.len() as u64);
+                    tail.link(segment, buffer);
+                } else {
+                    tail.append(segment, iter::once(part), &mut reserved);
+                }
+            }
+        } else {
+            tail.append(segment, parts, &mut reserved);
+        }
+        tail.end_batch(next_offset);
+        for _ in buffers_before..tail.buffer_count() {
             let owner: Weak<Self> = Rc::downgrade(self);
-            self.state.shared.tails.note(owner);
+            shared.tails.note(owner);
         }
     }
 

@@ -218,6 +218,8 @@ impl<I: Io> Writer<I> {
             backlog.add_unwritten((before - staged.bytes()) as u64);
         }
         if staged.bytes() < before {
+            let copied_bytes = (before - staged.bytes()) as u64;
+            (self.state.shared).count(|counts| counts.copied_bytes += copied_bytes);
             self.schedule_write();
         }
         staged.is_empty()

@@ -89,8 +89,8 @@ impl World {
                 check_killed(pool, file, appended, &batch);
             }
         });
-        self.tail
-            .append(&self.segment, pieces, next_offset, &mut fresh);
+        self.tail.append(&self.segment, pieces, &mut fresh);
+        self.tail.end_batch(next_offset);
         assert!(fresh.is_empty(), "as many buffers as were asked for");
         self.appended.extend(&batch);
         self.ends.push(self.appended.len());
