@@ -68,6 +68,7 @@ pub struct Work {
     pub control: Rc<RefCell<ControlPlane>>,
     pub(crate) processes: Processes,
     pub stop: Cell<bool>,
+    pub operator_is_away: Cell<bool>,
     resting: Cell<bool>,
     /// There is work again.
     woken: Event,
@@ -86,6 +87,7 @@ impl Work {
             control: cluster.control.clone(),
             processes: cluster.processes.clone(),
             stop: Cell::new(false),
+            operator_is_away: Cell::new(false),
             resting: Cell::new(false),
             woken: Event::default(),
             busy: Cell::new(0),
