@@ -279,6 +279,13 @@ impl File {
                             draw.below(written.len() as u64 + 1) as usize
                         }
                     };
+                    // A file may end anywhere, but a sector within it is stored whole or not at all.
+                    let start = offset.unwrap_or(bytes.len());
+                    let part = if start + part < bytes.len() {
+                        ((start + part) / SECTOR_BYTES * SECTOR_BYTES).saturating_sub(start)
+                    } else {
+                        part
+                    };
                     write(&mut bytes, *offset, &written[..part]);
                 }
             }

@@ -98,7 +98,7 @@ fn whole_records<T: Types>(file: &LogFile) -> io::Result<u64> {
     while rest.len() > zeros {
         let start = bytes.len() - rest.len();
         if let Err(error) = RaftLogRecord::<T>::decode(&mut rest) {
-            let ends_too_soon = error.kind() == io::ErrorKind::UnexpectedEof || rest.len() < zeros;
+            let ends_too_soon = error.kind() == io::ErrorKind::UnexpectedEof;
             if !ends_too_soon && !has_lost_sector(&bytes, start..bytes.len() - rest.len()) {
                 return Err(corrupt(&file.path, start, &error));
             }

@@ -222,6 +222,20 @@ async fn damage_in_the_middle_is_an_error_and_no_silent_loss() {
     assert!(LogStore::open(directory.path()).is_err());
 }
 
+#[tokio::test]
+async fn a_corrupt_last_record_that_ends_in_a_zero_is_not_taken_for_a_torn_one() {
+    let directory = TestDirectory::new();
+    append(&mut LogStore::open(directory.path()).unwrap(), 0..10).await;
+    let path = tail(&directory);
+    let mut bytes = fs::read(&path).unwrap();
+    let last = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+    assert_ne!(last % 512, 0, "the zero would begin a sector");
+    bytes[last] = 0;
+    bytes.resize(bytes.len() + 4096, 0);
+    fs::write(&path, bytes).unwrap();
+    assert!(LogStore::open(directory.path()).is_err());
+}
+
 /// The files of a log of 30 entries, of which each has a few.
 async fn many_files(directory: &TestDirectory) -> Vec<(PathBuf, Vec<u8>)> {
     let mut log = LogStore::open_sized(directory.path(), 500).unwrap();
