@@ -95,7 +95,7 @@ impl<I: Io> Log<I> {
     ) -> Result<Log<I>, LogError> {
         shared.journal.check_open(directory)?;
         let synced = shared.synced_segments.borrow().take(directory);
-        let found = recover(&io, directory, config, synced).await?;
+        let found = recover(&io, directory, config, synced.as_ref()).await?;
         let (mut arrivals, covered_end) = found.arrivals.clone();
         arrivals.truncate(covered_end);
         if shared.tracks_arrivals.get() {

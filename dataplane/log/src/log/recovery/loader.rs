@@ -38,6 +38,7 @@ use crate::log::recovery::gaps::Gaps;
 use crate::log::recovery::loss::{self, Loss};
 use crate::log::recovery::recovered::{Checkpointed, Recovered};
 use crate::log::recovery::skipped::{SealedEnd, Skipped};
+use crate::log::recovery::synced::SyncedSegment;
 use crate::log::segments::active::ActiveSegment;
 use crate::log::segments::cleaned::CleanedName;
 use crate::log::segments::scan::Scanner;
@@ -50,7 +51,7 @@ static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 pub(super) async fn recover_segments<I: Io>(
     gaps: &Gaps<'_, I>,
     interim: Option<&InterimCheckpoint>,
-    synced: Option<Offset>,
+    synced: Option<&SyncedSegment>,
     names: &[String],
     loss: Option<Loss>,
 ) -> io::Result<Option<Recovered<I>>> {
@@ -128,8 +129,7 @@ struct Recovery<'a, I: Io> {
     checkpoint: Option<&'a Checkpoint>,
     /// If the checkpoint comes from there.
     interim: Option<&'a InterimCheckpoint>,
-    /// The base offset of the segment that the replay has synced.
-    synced: Option<Offset>,
+    synced: Option<&'a SyncedSegment>,
     segments: VecDeque<Rc<Segment<I>>>,
     epochs: Epochs,
     producers: Producers,
@@ -427,7 +427,11 @@ impl<'a, I: Io> Recovery<'a, I> {
         if checked_from < u64::MAX && end < checked_from {
             return Ok(false);
         }
-        self.has_stranded_batch |= scanner.has_batch_behind(end, index.next_offset()).await?;
+        let synced = self.synced.filter(|it| it.base == base);
+        let stranded = scanner.batch_behind(end, index.next_offset()).await?;
+        // A journaled batch is often durable before an earlier one that bypassed the journal.
+        let was_replayed = |position| synced.is_some_and(|it| it.run_starts.contains(&position));
+        self.has_stranded_batch |= stranded.is_some_and(|position| !was_replayed(position));
         scanner.stop_reading_ahead();
         self.partial = scanner
             .bytes(block_floor(end), (end - block_floor(end)) as usize)
@@ -441,7 +445,7 @@ impl<'a, I: Io> Recovery<'a, I> {
             .map(|header| header.max_timestamp);
         let segment = Rc::new(Segment::scanned(self.directory, index, first_timestamp));
         segment.index_stored_bytes.set(stored_bytes);
-        let grown = end > checked_from && self.synced != Some(base);
+        let grown = end > checked_from && synced.is_none();
         self.bytes_since_checkpoint += end.saturating_sub(checked_from);
         self.cuts.push(Cut {
             segment: Rc::clone(&segment),

@@ -12,15 +12,16 @@ use crate::log::recovery::gaps::{Gaps, JOURNAL_GAP_FILE};
 use crate::log::recovery::loader::recover_segments;
 use crate::log::recovery::loss::{Loss, MISSING_PRODUCERS, mark_missing_producers};
 use crate::log::recovery::recovered::Recovered;
+use crate::log::recovery::synced::SyncedSegment;
 use crate::log::recovery::witness::{self, Witness};
 use crate::log::types::{LogConfig, Offset};
 
-/// `synced`: the base offset of a segment that has not been written since it was synced.
+/// `synced`: a segment that has not been written since it was synced.
 pub(crate) async fn recover<I: Io>(
     io: &I,
     directory: &Path,
     config: LogConfig,
-    synced: Option<Offset>,
+    synced: Option<&SyncedSegment>,
 ) -> io::Result<Recovered<I>> {
     let mut is_missing = false;
     let mut names = match io.list(directory).await {

@@ -9,6 +9,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io;
+use std::iter;
 use std::mem::take;
 use std::path::{Path, PathBuf};
 
@@ -23,10 +24,9 @@ use crate::log::recovery::journals;
 use crate::log::recovery::loss::Loss;
 use crate::log::recovery::patch::{Extent, Patch};
 use crate::log::recovery::shared_memory::Remains;
-use crate::log::recovery::synced::SyncedSegments;
+use crate::log::recovery::synced::{SyncedSegment, SyncedSegments};
 use crate::log::recovery::witness::{self, Witness, is_segment_lost};
 use crate::log::segments::segment::{ignore_missing, segment_path};
-use crate::log::types::Offset;
 
 /// Below the data directory, this holds a directory for each topic, and that one for each partition.
 pub const TOPICS: &str = "topics";
@@ -141,8 +141,7 @@ async fn complete_group<I: Io>(
         let named = |error| naming(directory, &error);
         let (bytes, last) = written.map_err(named)?;
         if let Some(last) = last {
-            let segment = last.segment;
-            last.sync(io, directory).await.map_err(named)?;
+            let segment = last.sync(io, directory).await.map_err(named)?;
             synced.insert(directory, segment);
         }
         Ok(bytes)
@@ -153,20 +152,20 @@ async fn complete_group<I: Io>(
 /// A segment needs a sync even if nothing was missing: the earlier process may have written it without a flush.
 struct Unsynced<I: Io> {
     file: I::File,
-    segment: Offset,
+    segment: SyncedSegment,
     /// The replay begins at the file's start, so its name may not be durable.
     is_new: bool,
 }
 
 impl<I: Io> Unsynced<I> {
-    async fn sync(self, io: &I, directory: &Path) -> io::Result<()> {
+    async fn sync(self, io: &I, directory: &Path) -> io::Result<SyncedSegment> {
         io.sync(&self.file).await?;
         // The directory takes a descriptor too.
         drop(self.file);
         if self.is_new {
             io.sync_directory(directory).await?;
         }
-        Ok(())
+        Ok(self.segment)
     }
 }
 
@@ -216,9 +215,14 @@ async fn complete_log<I: Io>(
             *reused = Some(buffer);
         }
         let is_new = patch.span().start == 0;
+        let after_gaps = (extents.windows(2)).filter(|pair| pair[0].end() < pair[1].position);
+        let run_starts = iter::once(&extents[0]).chain(after_gaps.map(|pair| &pair[1]));
         last = Some(Unsynced {
             file,
-            segment: extents[0].segment,
+            segment: SyncedSegment {
+                base: extents[0].segment,
+                run_starts: run_starts.map(|extent| extent.position).collect(),
+            },
             is_new,
         });
     }

@@ -1,4 +1,4 @@
-//! Tells the loader which segments the replay has just synced, so that it need not sync them again.
+//! Tells the loader which segments the replay has just synced, and where it has written to them.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -8,17 +8,26 @@ use foldhash::HashMap;
 
 use crate::log::types::Offset;
 
-/// The base offset of one synced segment for each log's directory. Clones share their entries.
+/// The last segment of a log that the replay has written to. The loader need not sync it again.
+#[derive(Debug)]
+pub(crate) struct SyncedSegment {
+    pub(crate) base: Offset,
+    /// Where each run of replayed bytes begins. The bytes before it bypassed the journal or were
+    /// written back.
+    pub(crate) run_starts: Vec<u64>,
+}
+
+/// One synced segment for each log's directory. Clones share their entries.
 #[derive(Clone, Debug, Default)]
-pub struct SyncedSegments(Arc<Mutex<HashMap<OsString, Offset>>>);
+pub struct SyncedSegments(Arc<Mutex<HashMap<OsString, SyncedSegment>>>);
 
 impl SyncedSegments {
-    pub(super) fn insert(&self, directory: &Path, segment: Offset) {
+    pub(super) fn insert(&self, directory: &Path, segment: SyncedSegment) {
         self.entries().insert(directory.into(), segment);
     }
 
     /// Removes the entry, because it no longer holds once the log has been opened.
-    pub(crate) fn take(&self, directory: &Path) -> Option<Offset> {
+    pub(crate) fn take(&self, directory: &Path) -> Option<SyncedSegment> {
         let mut entries = self.entries();
         let segment = entries.remove(directory.as_os_str());
         if entries.is_empty() {
@@ -27,7 +36,7 @@ impl SyncedSegments {
         segment
     }
 
-    fn entries(&self) -> MutexGuard<'_, HashMap<OsString, Offset>> {
+    fn entries(&self) -> MutexGuard<'_, HashMap<OsString, SyncedSegment>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -100,26 +100,26 @@ impl<I: Io> Scanner<I> {
         Ok(bytes.and_then(|bytes| marker::decode(&bytes[BATCH_HEADER_BYTES..])))
     }
 
-    /// Whether the invalid batch at `position`, where `offset` was due, is followed by a valid one. A torn write rarely leaves that;
+    /// The position of a valid batch that follows the invalid one at `position`, where `offset` was due. A torn write rarely leaves that;
     /// corruption does.
-    pub(crate) async fn has_batch_behind(
+    pub(crate) async fn batch_behind(
         &mut self,
         position: u64,
         offset: Offset,
-    ) -> io::Result<bool> {
+    ) -> io::Result<Option<u64>> {
         let bytes = self
             .bytes(position, BATCH_HEADER_BYTES)
             .await?
             .unwrap_or_default();
         let invalid = bytes.first_chunk().map(BatchHeader::parse);
         let Some(length) = invalid.and_then(|header| header.batch_bytes().ok()) else {
-            return Ok(false);
+            return Ok(None);
         };
         let next = position + length as u64;
         let later = Offset(offset.0.saturating_add(1))..=Offset(offset.0.saturating_add(1 << 31));
         match self.header(next, later).await? {
-            Some(header) => self.is_whole(next, &header).await,
-            None => Ok(false),
+            Some(header) => Ok(self.is_whole(next, &header).await?.then_some(next)),
+            None => Ok(None),
         }
     }
 

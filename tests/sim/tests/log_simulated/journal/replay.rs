@@ -177,3 +177,31 @@ fn a_replay_has_space_on_a_full_disk() {
     fill_disk(&simulation, &simulation.boot(HOST));
     Shard::boot(&simulation, durable()).assert_holds(0..LOGS, 2);
 }
+
+#[test]
+fn a_torn_large_batch_before_a_journaled_one_is_no_loss() {
+    // Across a roll, a missing file cannot be told from a removed one.
+    let config = LogConfig {
+        segment_bytes: 1 << 30,
+        ..durable()
+    };
+    let mut torn = 0;
+    for seed in 0..40 {
+        let simulation = simulation(seed);
+        let shard = Shard::with_journal(&simulation, config);
+        let log = &shard.logs[0];
+        simulation.crash_after(HOST, 20 + seed, CrashKind::PowerLost);
+        let producing = async {
+            loop {
+                append_awaited(log, &one(&value(1, 140_000))).await;
+                let small = append_awaited(log, &one(&value(2, 100))).await;
+                log.wait(small.next_offset, Level::Flushed).await.unwrap();
+            }
+        };
+        let _: Result<(), _> = shard.io.run(producing);
+        let restarted = Shard::boot(&simulation, config);
+        assert_eq!(restarted.losses(), 0, "seed {seed}");
+        torn += usize::from(restarted.logs[0].log_end() < log.log_end());
+    }
+    assert!(torn > 0);
+}
