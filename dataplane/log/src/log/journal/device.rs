@@ -3,13 +3,15 @@
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 use crate::io::Instant;
-use crate::log::limits::WRITES_IN_FLIGHT_MAX;
+use crate::log::limits::{JOURNAL_ENTRY_BYTES_MAX, WRITES_IN_FLIGHT_MAX};
 
 /// After this long without a write, the device's latency is measured anew.
 const IDLE_MS: u64 = 1_000;
 /// A write was queued if it took this many times the lowest latency, and the margin on top.
 const QUEUED_FACTOR: u64 = 3;
 const QUEUED_MARGIN_NANOS: u64 = 1_000_000;
+/// With less in flight, a slow write shows a slower device, and not a queue of the broker's own.
+const QUEUED_BYTES_MIN: usize = 2 * JOURNAL_ENTRY_BYTES_MAX;
 
 /// Shards use it without a lock. A race between them costs one sample.
 #[derive(Debug, Default)]
@@ -20,6 +22,7 @@ pub struct JournalDevice {
     /// When it becomes idle unless there is another write.
     idle_at: AtomicU64,
     writes_in_flight: AtomicUsize,
+    bytes_in_flight: AtomicUsize,
 }
 
 impl JournalDevice {
@@ -36,15 +39,17 @@ impl JournalDevice {
         self.writes_in_flight.load(Relaxed) < writes_max as usize
     }
 
-    pub(super) fn begin_write(&self) {
+    pub(super) fn begin_write(&self, bytes: usize) {
+        self.bytes_in_flight.fetch_add(bytes, Relaxed);
         self.writes_in_flight.fetch_add(1, Relaxed);
     }
 
-    pub(super) fn end_write(&self) {
+    pub(super) fn end_write(&self, bytes: usize) {
+        self.bytes_in_flight.fetch_sub(bytes, Relaxed);
         self.writes_in_flight.fetch_sub(1, Relaxed);
     }
 
-    /// Takes in a successful write. Returns whether it has waited in a queue.
+    /// Takes in a successful write before it ends. Returns whether it has waited in a queue.
     pub(super) fn measure(&self, began: Instant, now: Instant) -> bool {
         let nanos = now.nanos_since(began);
         let known = self.latency_nanos(began);
@@ -52,7 +57,8 @@ impl JournalDevice {
             self.lowest_nanos.store(nanos, Relaxed);
         }
         self.note_busy(now);
-        known.is_some_and(|lowest| nanos > QUEUED_FACTOR * lowest + QUEUED_MARGIN_NANOS)
+        self.bytes_in_flight.load(Relaxed) >= QUEUED_BYTES_MIN
+            && known.is_some_and(|lowest| nanos > QUEUED_FACTOR * lowest + QUEUED_MARGIN_NANOS)
     }
 
     pub(super) fn note_busy(&self, now: Instant) {

@@ -1,49 +1,50 @@
 //! Decides whether the device is too full to take a shard's large batches twice.
 //!
 //! It is full when all journal writes wait in a queue for a while. The bypass then removes that
-//! queue, so it ends by another measure: when the load falls well below what the journal carried.
+//! queue, so it follows another measure: the load, compared with what the journal carried.
 
 use crate::io::Instant;
 use crate::log::journal::device::JournalDevice;
 
 /// A queue that lasts this long is more than a burst or a commit of the file system.
 const STANDING_QUEUE_MS: u64 = 50;
-/// The load is measured over at least this time, and over this many queued writes in a row.
-const PERIOD_MS_MIN: u64 = 1_000;
-const PERIOD_WRITES: u64 = 8;
-/// After this many periods the journal is tried again, in case another program filled the device.
-const PERIODS_MAX: u32 = 60;
+/// The bypass outlasts its load by this time, and by this many queued writes in a row.
+const HOLD_MS_MIN: u64 = 1_000;
+const HOLD_WRITES: u64 = 8;
+/// After this many hold times the journal is tried again, in case another program filled the device.
+const HOLDS_MAX: u64 = 60;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) enum Saturation {
-    #[default]
-    None,
-    Queued(Queue),
-    Full(Bypass),
+#[derive(Debug, Default)]
+pub(super) struct Saturation {
+    queue: Option<Queue>,
+    capacity: Option<Capacity>,
+    is_full: bool,
 }
 
 /// Every write since `began` has waited in the device's queue.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Queue {
+#[derive(Debug)]
+struct Queue {
     began: Instant,
     last_write_ended: Instant,
     written_bytes: u64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Bypass {
-    /// The rate of the journal on the full device.
-    journal_bytes_per_nano: f64,
-    period_nanos: u64,
-    periods: u32,
-    period_began: Instant,
+/// What the journal carried in one window of time on the full device, and the load of this window.
+#[derive(Debug)]
+struct Capacity {
+    window_nanos: u64,
+    window_bytes: u64,
+    hold_nanos: u64,
+    expires: Instant,
+    window_ends: Instant,
     appended_bytes: u64,
+    full_until: Instant,
 }
 
 impl Saturation {
     #[inline]
     pub(super) fn is_full(&self) -> bool {
-        matches!(self, Saturation::Full(_))
+        self.is_full
     }
 
     /// Takes in a successful journal write.
@@ -55,21 +56,19 @@ impl Saturation {
         now: Instant,
     ) {
         let was_queued = device.measure(began, now);
-        match self {
-            Saturation::Full(_) => {}
-            _ if !was_queued => *self = Saturation::None,
-            Saturation::Queued(queue)
-                if began <= queue.last_write_ended.after_ms(STANDING_QUEUE_MS) =>
-            {
+        match &mut self.queue {
+            _ if self.is_full || !was_queued => self.queue = None,
+            Some(queue) if began <= queue.last_write_ended.after_ms(STANDING_QUEUE_MS) => {
                 queue.last_write_ended = now;
                 queue.written_bytes += bytes as u64;
                 // One stall delays all writes in flight, but none that begins after it.
                 if began >= queue.began && now >= queue.began.after_ms(STANDING_QUEUE_MS) {
-                    *self = Saturation::Full(Bypass::new(queue, now.nanos_since(began)));
+                    self.capacity = Some(Capacity::of(queue, now.nanos_since(began)));
+                    self.is_full = true;
                 }
             }
-            Saturation::None | Saturation::Queued(_) => {
-                *self = Saturation::Queued(Queue {
+            Some(_) | None => {
+                self.queue = Some(Queue {
                     began: now,
                     last_write_ended: now,
                     written_bytes: 0,
@@ -81,40 +80,49 @@ impl Saturation {
     /// Takes in an append of the shard, whichever route it took.
     #[inline]
     pub(super) fn note_append(&mut self, device: &JournalDevice, bytes: usize, now: Instant) {
-        if let Saturation::Full(bypass) = self {
-            if device.latency_nanos(now).is_some() && bypass.continues(bytes, now) {
+        if let Some(capacity) = &mut self.capacity {
+            self.is_full = capacity.is_exceeded(bytes, now);
+            if self.is_full {
                 device.note_busy(now);
-            } else {
-                *self = Saturation::None;
             }
+            self.capacity.take_if(|it| now >= it.expires);
         }
     }
 }
 
-impl Bypass {
-    fn new(queue: &Queue, write_nanos: u64) -> Bypass {
-        let elapsed_nanos = queue.last_write_ended.nanos_since(queue.began);
-        Bypass {
-            journal_bytes_per_nano: queue.written_bytes as f64 / elapsed_nanos as f64,
-            period_nanos: (PERIOD_WRITES * write_nanos).max(PERIOD_MS_MIN * 1_000_000),
-            periods: 0,
-            period_began: queue.last_write_ended,
+impl Capacity {
+    fn of(queue: &Queue, write_nanos: u64) -> Capacity {
+        let now = queue.last_write_ended;
+        let window_nanos = write_nanos.max(STANDING_QUEUE_MS * 1_000_000);
+        let windows = now.nanos_since(queue.began) as f64 / window_nanos as f64;
+        let hold_nanos = (HOLD_WRITES * write_nanos).max(HOLD_MS_MIN * 1_000_000);
+        Capacity {
+            window_nanos,
+            window_bytes: (queue.written_bytes as f64 / windows) as u64,
+            hold_nanos,
+            expires: now.after_nanos(HOLDS_MAX * hold_nanos),
+            window_ends: now,
             appended_bytes: 0,
+            full_until: now.after_nanos(hold_nanos),
         }
     }
 
-    fn continues(&mut self, bytes: usize, now: Instant) -> bool {
-        self.appended_bytes += bytes as u64;
-        if now < self.period_began.after_nanos(self.period_nanos) {
-            return true;
+    fn is_exceeded(&mut self, bytes: usize, now: Instant) -> bool {
+        if now >= self.window_ends {
+            self.window_ends = now.after_nanos(self.window_nanos);
+            self.appended_bytes = 0;
         }
-        let elapsed_nanos = now.nanos_since(self.period_began);
-        let bytes_per_nano = self.appended_bytes as f64 / elapsed_nanos as f64;
-        self.periods += 1;
-        self.period_began = now;
-        self.appended_bytes = 0;
-        // Half, because the journal's rate may have been measured before any write-back began.
-        self.periods < PERIODS_MAX && 2.0 * bytes_per_nano >= self.journal_bytes_per_nano
+        self.appended_bytes += bytes as u64;
+        // Half, because the capacity may have been measured before any write-back began.
+        let bytes_min = if now < self.full_until {
+            self.window_bytes / 2
+        } else {
+            self.window_bytes
+        };
+        if self.appended_bytes >= bytes_min {
+            self.full_until = now.after_nanos(self.hold_nanos);
+        }
+        now < self.full_until.min(self.expires)
     }
 }
 
@@ -134,10 +142,16 @@ mod tests {
     impl Shard {
         /// One write after the other.
         fn write(&mut self, count: usize, ms: u64) -> bool {
+            self.write_bytes(count, ms, WRITE_BYTES)
+        }
+
+        fn write_bytes(&mut self, count: usize, ms: u64, bytes: usize) -> bool {
             for _ in 0..count {
                 let began = self.now;
                 self.now = began.after_ms(ms);
-                (self.saturation).note_write(&self.device, WRITE_BYTES, began, self.now);
+                self.device.begin_write(bytes);
+                (self.saturation).note_write(&self.device, bytes, began, self.now);
+                self.device.end_write(bytes);
             }
             self.saturation.is_full()
         }
@@ -171,6 +185,20 @@ mod tests {
     }
 
     #[test]
+    fn a_light_load_does_not_fill_a_device_whose_latency_rises() {
+        let mut shard = Shard::default();
+        shard.write(1, 1);
+        assert!(!shard.write_bytes(100, 10, 64_000));
+    }
+
+    #[test]
+    fn a_later_burst_bypasses_the_journal_before_a_queue_forms() {
+        let mut shard = Shard::full();
+        assert!(!shard.append(1, 5_000));
+        assert!(shard.append(4, 1));
+    }
+
+    #[test]
     fn a_device_that_became_slower_while_idle_is_measured_anew() {
         let mut shard = Shard::full();
         assert!(!shard.append(1, 1_100));
@@ -181,7 +209,7 @@ mod tests {
     fn the_bypass_lasts_while_the_load_does_and_a_minute_at_most() {
         let mut shard = Shard::full();
         assert!(shard.append(3_000, 10));
-        assert!(!shard.append(70, 30));
+        assert!(!shard.append(20, 60));
 
         let mut shard = Shard::full();
         assert!(!shard.append(6_010, 10));

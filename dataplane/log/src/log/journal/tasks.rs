@@ -175,11 +175,11 @@ impl<I: Io> Tasks<I> {
             journal.deadline.set(has_more.then(Instant::default));
             let write = write?;
             self.writing.set(self.writing.get() + 1);
-            self.device.begin_write();
+            self.device.begin_write(write.bytes());
             let tasks = Rc::clone(self);
             self.io.spawn(async move {
                 let is_written = tasks.write(&write).await;
-                tasks.device.end_write();
+                tasks.device.end_write(write.bytes());
                 tasks.writing.set(tasks.writing.get() - 1);
                 if is_written {
                     tasks.complete(write);
