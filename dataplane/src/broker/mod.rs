@@ -281,6 +281,7 @@ fn shape(config: &BrokerConfig, disk: DiskId, connections_max: usize) -> Shape {
             directory,
             prefix: journal_prefix(config, disk),
             shard: 0,
+            shards: config.sizing.shards,
             slots: assembly::journal_slots(buffers_of_shard(config)),
             device: Arc::default(),
             writes_apart_nanos: JOURNAL_WRITES_APART_NANOS,

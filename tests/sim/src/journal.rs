@@ -30,6 +30,7 @@ impl JournalOptions {
             slots: self.slots,
             device: Arc::default(),
             // Writes overlap even at the simulated disk's usual speed.
+            shards: 1,
             writes_apart_nanos: 50_000,
             staged_ms_max: self.staged_ms_max,
         }

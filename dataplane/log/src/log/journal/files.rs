@@ -34,6 +34,7 @@ pub struct JournalConfig {
     /// Tells the journals of several brokers in one directory apart.
     pub prefix: String,
     pub shard: usize,
+    pub shards: usize,
     /// The initial size of the journal in pooled buffers, which it holds while they are in use. At least 2.
     pub slots: usize,
     /// One for all shards of a broker.
@@ -148,7 +149,8 @@ pub(super) async fn prepare<I: Io>(
         && Header::decode(&read_exactly(io, &file, 0, BLOCK_BYTES).await?).is_ok();
     if !is_zeroed {
         io.truncate(&file, 0).await?;
-        check_free_space(io, &config.directory, bytes).await?;
+        // Each shard may want one.
+        check_free_space(io, &config.directory, bytes * config.shards as u64).await?;
         if let Err(error) = fill_with_zeros(io, &file, 0..bytes, 0).await {
             let _ = io.truncate(&file, 0).await;
             return Err(error);
