@@ -28,6 +28,7 @@ use std::sync::atomic::AtomicU64;
 use crate::io::{BLOCK_BYTES, Buffer, Io, Slice, WriteLeases};
 use crate::log::limits::{PIPELINED_WRITE_BYTES_MIN, TERMINATOR_BYTES};
 use crate::log::memory::notes::{self, LogName};
+use crate::log::memory::pieces::{Piece, PieceState, Pieces};
 use crate::log::segments::active::ActiveSegment;
 use crate::log::segments::segment::Segment;
 use crate::log::types::{Offset, block_ceil, block_floor};
@@ -38,9 +39,7 @@ pub(crate) struct Tail<I: Io> {
     /// In log order; each buffer has one at least.
     runs: VecDeque<Run<I>>,
     first_run: u64,
-    /// What has been handed to the kernel or waits for a block, in log order; completed ones leave from the front.
-    pieces: VecDeque<Piece<I>>,
-    first_piece: u64,
+    pieces: Pieces<I>,
     in_flight: usize,
     /// The bytes of the last, partial block while no buffer holds them.
     partial: Vec<u8>,
@@ -63,26 +62,6 @@ struct Run<I: Io> {
     submitted: usize,
     /// One past the last offset of the batches that end in this run or before.
     next_offset: Offset,
-}
-
-struct Piece<I: Io> {
-    segment: Rc<ActiveSegment<I>>,
-    run: u64,
-    from: usize,
-    to: usize,
-    /// The blocks of the file that it writes.
-    blocks: Range<u64>,
-    state: PieceState,
-    /// Everything before this is in the file once this and all earlier pieces are done; `None` if a later piece says so.
-    next_offset: Option<Offset>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum PieceState {
-    /// An earlier piece is writing one of its blocks, or its own write came to nothing.
-    Waiting,
-    InFlight,
-    Done,
 }
 
 /// A write to hand to the kernel: pieces that lie one behind the other in the file, each with its lease.
@@ -121,8 +100,7 @@ impl<I: Io> Tail<I> {
             first_buffer: 0,
             runs: VecDeque::new(),
             first_run: 0,
-            pieces: VecDeque::new(),
-            first_piece: 0,
+            pieces: Pieces::new(),
             in_flight: 0,
             partial,
             abandoned: false,
@@ -252,11 +230,8 @@ impl<I: Io> Tail<I> {
         if self.in_flight >= limits.in_flight_max {
             return Next::Nothing;
         }
-        let ready = |index: &usize| {
-            self.pieces[*index].state == PieceState::Waiting && !self.overlaps(*index)
-        };
-        if let Some(index) = (0..self.pieces.len()).find(ready) {
-            return self.submit(index..index + 1);
+        if let Some(number) = self.pieces.ready() {
+            return self.submit(number..number + 1);
         }
         let Some(number) = self.unsubmitted() else {
             return Next::Nothing;
@@ -267,11 +242,11 @@ impl<I: Io> Tail<I> {
         let run = &self.runs[index];
         let (from, to) = (run.submitted, run.bytes);
         let start = block_floor(from as u64);
-        let shared = self.shared_until(&run.segment, run.base + start);
+        let shared = self.pieces.shared_until(&run.segment, run.base + start);
         let begin = shared.map_or(from, |until| until.saturating_sub(run.base) as usize);
         if !last && shared.is_some_and(|until| end <= until) {
             // All of it lies in a block that is being written, which must not delay the next runs.
-            self.pieces.push_back(Piece {
+            self.pieces.push(Piece {
                 segment: Rc::clone(&run.segment),
                 run: number,
                 from,
@@ -298,7 +273,7 @@ impl<I: Io> Tail<I> {
         }
         let (segment, base, next_offset) = (Rc::clone(&run.segment), run.base, run.next_offset);
         if begin > from {
-            self.pieces.push_back(Piece {
+            self.pieces.push(Piece {
                 segment: Rc::clone(&segment),
                 run: number,
                 from,
@@ -308,7 +283,7 @@ impl<I: Io> Tail<I> {
                 next_offset: None,
             });
         }
-        self.pieces.push_back(Piece {
+        self.pieces.push(Piece {
             segment,
             run: number,
             from: begin,
@@ -318,9 +293,9 @@ impl<I: Io> Tail<I> {
             next_offset: Some(next_offset),
         });
         self.runs[index].submitted = to;
-        let first = self.pieces.len() - 1;
+        let first = self.pieces.end() - 1;
         self.join_following(index, limits.buffers_max, prepared);
-        self.submit(first..self.pieces.len())
+        self.submit(first..self.pieces.end())
     }
 
     /// Makes pieces of the runs behind one whose piece was just made, as far as they may be in the same write.
@@ -333,10 +308,7 @@ impl<I: Io> Tail<I> {
         for next in index + 1..self.runs.len().min(index + buffers_max) {
             let end = self.end_to_write(next);
             let run = &mut self.runs[next];
-            let last = self
-                .pieces
-                .back()
-                .expect("the write should have a previous piece");
+            let last = self.pieces.get(self.pieces.end() - 1);
             let blocks = run.base..end;
             if !Rc::ptr_eq(&run.segment, &last.segment) || !prepared(&run.segment, &blocks) {
                 return;
@@ -346,7 +318,7 @@ impl<I: Io> Tail<I> {
                 "the buffers of a write must be contiguous"
             );
             run.submitted = run.bytes;
-            self.pieces.push_back(Piece {
+            self.pieces.push(Piece {
                 segment: Rc::clone(&run.segment),
                 run: self.first_run + next as u64,
                 from: 0,
@@ -376,21 +348,12 @@ impl<I: Io> Tail<I> {
         if self.abandoned {
             return None;
         }
-        for piece in pieces {
-            self.pieces[(piece - self.first_piece) as usize].state = PieceState::Done;
-        }
+        self.pieces.set_state(pieces, PieceState::Done);
         let mut written = None;
-        while self
-            .pieces
-            .front()
-            .is_some_and(|piece| piece.state == PieceState::Done)
-        {
-            if let Some(piece) = self.pieces.pop_front() {
-                self.note_written(&piece);
-                self.settled += (piece.to - piece.from) as u64;
-                written = piece.next_offset.or(written);
-            }
-            self.first_piece += 1;
+        while let Some(piece) = self.pieces.pop_done() {
+            self.note_written(&piece);
+            self.settled += (piece.to - piece.from) as u64;
+            written = piece.next_offset.or(written);
         }
         written
     }
@@ -422,17 +385,15 @@ impl<I: Io> Tail<I> {
         if self.abandoned {
             return;
         }
-        for piece in pieces {
-            self.pieces[(piece - self.first_piece) as usize].state = PieceState::Waiting;
-        }
+        self.pieces.set_state(pieces, PieceState::Waiting);
     }
 
     /// After a failed write this process writes nothing more.
     pub(crate) fn abandon(&mut self) {
         self.abandoned = true;
-        let given_up = self.pieces.drain(..).map(|piece| piece.to - piece.from);
+        let given_up = self.pieces.clear();
         let unsubmitted = self.runs.iter().map(|run| run.bytes - run.submitted);
-        self.settled += given_up.chain(unsubmitted).sum::<usize>() as u64;
+        self.settled += (given_up + unsubmitted.sum::<usize>()) as u64;
         self.runs
             .iter_mut()
             .for_each(|run| run.submitted = run.bytes);
@@ -675,37 +636,16 @@ impl<I: Io> Tail<I> {
         (behind > 0).then(|| self.first_run + (self.runs.len() - behind) as u64)
     }
 
-    /// Up to where earlier pieces write at or behind a position of the segment.
-    fn shared_until(&self, segment: &Rc<ActiveSegment<I>>, position: u64) -> Option<u64> {
-        self.pieces
-            .iter()
-            .filter(|piece| piece.state != PieceState::Done && Rc::ptr_eq(&piece.segment, segment))
-            .map(|piece| piece.blocks.end)
-            .filter(|end| *end > position)
-            .max()
-    }
-
-    /// Whether an earlier piece that is not done writes a block of this one.
-    fn overlaps(&self, index: usize) -> bool {
-        let this = &self.pieces[index];
-        self.pieces.iter().take(index).any(|earlier| {
-            earlier.state != PieceState::Done
-                && Rc::ptr_eq(&earlier.segment, &this.segment)
-                && earlier.blocks.end > this.blocks.start
-                && earlier.blocks.start < this.blocks.end
-        })
-    }
-
     /// Makes one write of pieces that follow each other.
-    fn submit(&mut self, indices: Range<usize>) -> Next<I> {
+    fn submit(&mut self, pieces: Range<u64>) -> Next<I> {
         self.in_flight += 1;
-        let (first, last) = (&self.pieces[indices.start], &self.pieces[indices.end - 1]);
+        self.pieces.set_state(pieces.clone(), PieceState::InFlight);
+        let first = self.pieces.get(pieces.start);
         let segment = Rc::clone(&first.segment);
-        let blocks = first.blocks.start..last.blocks.end;
-        let pieces = self.first_piece + indices.start as u64..self.first_piece + indices.end as u64;
+        let blocks = first.blocks.start..self.pieces.get(pieces.end - 1).blocks.end;
         let (runs, buffers) = (&self.runs, &mut self.buffers);
-        let mut leases = self.pieces.range_mut(indices).map(|piece| {
-            piece.state = PieceState::InFlight;
+        let mut leases = pieces.clone().map(|number| {
+            let piece = self.pieces.get(number);
             let run = &runs[(piece.run - self.first_run) as usize];
             assert!(
                 piece.to <= run.bytes && piece.from <= piece.to,

@@ -214,12 +214,12 @@ impl<I: Io> Writer<I> {
             let pins = self.journaled.pins.borrow();
             pins.back().expect("the open pin is the last").close(end);
         }
+        let copied_bytes = (before - staged.bytes()) as u64;
+        (self.state.shared).count(|counts| counts.copied_bytes += copied_bytes);
         if let Some(backlog) = self.backlog() {
-            backlog.add_unwritten((before - staged.bytes()) as u64);
+            backlog.add_unwritten(copied_bytes);
         }
         if staged.bytes() < before {
-            let copied_bytes = (before - staged.bytes()) as u64;
-            (self.state.shared).count(|counts| counts.copied_bytes += copied_bytes);
             self.schedule_write();
         }
         staged.is_empty()
