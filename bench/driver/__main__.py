@@ -7,6 +7,7 @@ from driver.suites.against_kafka import AgainstKafka
 from driver.suites.balancing import Balancing
 from driver.suites.base import Suite
 from driver.suites.compaction import Compaction
+from driver.suites.counts import Counts
 from driver.suites.incidents import Incidents
 from driver.suites.instructions import Instructions
 from driver.suites.keyed import Keyed
@@ -38,6 +39,7 @@ SUITES: list[type[Suite]] = [
     Sweep,
     Temporary,
     Instructions,
+    Counts,
 ]
 
 

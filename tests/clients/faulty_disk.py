@@ -17,6 +17,7 @@ from typing import Self
 import prerequisites
 from hosts import do
 from launcher import wait_until
+from slow_flush import Latency
 
 # From linux/fs.h and linux/ext4.h.
 FIFREEZE = 0xC0045877
@@ -39,10 +40,10 @@ def detach(path: Path) -> None:
 
 
 @contextlib.contextmanager
-def with_slow_flushes(image: Path, view: Path, seconds: float) -> Iterator[Path]:
+def with_slow_flushes(image: Path, view: Path, seconds: float, *control: Path) -> Iterator[Path]:
     """Mounts a view of the image that takes this long for each flush."""
     view.touch()
-    command = [sys.executable, str(Path(__file__).with_name("slow_flush.py")), str(image), str(view), str(seconds)]
+    command = [sys.executable, str(Path(__file__).with_name("slow_flush.py")), str(image), str(view), str(seconds), *map(str, control)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, start_new_session=True) as server:
         try:
             assert server.stdout and server.stdout.readline(), "slow flushes need FUSE"
@@ -72,9 +73,7 @@ class Disk:
         self.path.mkdir()
         do("mkfs.ext4", "-q", "-m0", "-E", "lazy_journal_init=1", self.image, f"{self.mebibytes}M")
         with contextlib.ExitStack() as stack:
-            if self.flush_seconds:
-                view = self.path.with_name(f"{self.path.name}.view")
-                self.device = stack.enter_context(with_slow_flushes(self.image, view, self.flush_seconds))
+            self.device = stack.enter_context(self.view(self.path.with_name(f"{self.path.name}.view")))
             self.mount()
             self.stack = stack.pop_all()
         (self.path / "lost+found").rmdir()
@@ -84,6 +83,13 @@ class Disk:
         with self.stack:
             detach(self.path)
         self.image.unlink()
+
+    def view(self, path: Path) -> contextlib.AbstractContextManager[Path]:
+        """What the loop device uses in place of the image."""
+        return with_slow_flushes(self.image, path, self.flush_seconds) if self.flush_seconds else contextlib.nullcontext(self.image)
+
+    def attach(self) -> str:
+        return str(do("losetup", "--find", "--show", self.device)).strip()
 
     def fail(self) -> None:
         """I/O fails with EIO from now on, and data that is only in the page cache is lost."""
@@ -101,7 +107,7 @@ class Disk:
         # By default, ext4 flushes the device twice for each commit of its journal.
         one_flush = ",journal_async_commit,data=writeback" if self.flush_seconds else ""
         # `mount -o loop` would reuse the old device, whose failed file system another mount namespace may still hold.
-        loop = do("losetup", "--find", "--show", self.device).strip()
+        loop = self.attach()
         try:
             do("mount", "-o", f"noinit_itable{one_flush}", loop, self.path)
         finally:
@@ -162,3 +168,31 @@ class StallingDisk(Disk):
             finally:
                 ended.set()
                 stalls.result()
+
+
+class CloudDisk(Disk):
+    """It has no write cache, and takes any number of requests at once. `latency` delays them and counts the waits."""
+
+    def __init__(self, path: Path, mebibytes: int) -> None:
+        super().__init__(path, mebibytes)
+        self.latency_file = path.with_name(f"{path.name}.latency")
+        self.latency = Latency.shared_in(self.latency_file)
+
+    def __exit__(self, *_: object) -> None:
+        # The setting outlives the loop device's file.
+        (self.sysfs / "queue/write_cache").write_text("write back")
+        super().__exit__()
+
+    def view(self, path: Path) -> contextlib.AbstractContextManager[Path]:
+        return with_slow_flushes(self.image, path, 0, self.latency_file)
+
+    def attach(self) -> str:
+        loop = str(do("losetup", "--find", "--show", "--direct-io=on", self.device)).strip()
+        self.sysfs = Path("/sys/block", Path(loop).name)
+        (self.sysfs / "queue/write_cache").write_text("write through")
+        return loop
+
+    def transferred_bytes(self) -> tuple[int, int]:
+        """Read and written."""
+        fields = (self.sysfs / "stat").read_text().split()
+        return 512 * int(fields[2]), 512 * int(fields[6])

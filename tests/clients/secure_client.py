@@ -194,7 +194,10 @@ class Client:
         topic = {"name": name, "num_partitions": partitions, "replication_factor": replicas, "configs": settings}
         created = self.call("CreateTopics", 7, topics=[topic], timeout_ms=30_000)["topics"][0]
         assert created["error_code"] == 0, created
+        self.wait_for_leaders(name, partitions)
+        return created["topic_id"]
 
+    def wait_for_leaders(self, name: str, partitions: int) -> None:
         def is_served() -> bool:
             metadata = self.call("Metadata", 12, topics=[{"name": name}], allow_auto_topic_creation=False)
             found = metadata["topics"][0]["partitions"]
@@ -205,7 +208,6 @@ class Client:
             return len(found) == partitions and all(it["leader_id"] >= 0 for it in found) and not any(errors)
 
         wait_until(is_served, f"the leaders of {name}", every=0.01)
-        return created["topic_id"]
 
     def produce(self, topic: str, *values: bytes, partition: int = 0, acks: int = -1) -> Message:
         """The partition's part of the response."""

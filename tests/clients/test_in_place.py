@@ -1,13 +1,13 @@
 """Large batches are received into the buffers from which they are written, on leaders and followers."""
 
 import os
-import struct
 
 import pytest
 
 from launcher import wait_until
 from secure import SecureCluster
 from secure_client import records
+from wire import frame, produce_request
 
 BROKERS = (1, 2, 3)
 
@@ -22,19 +22,22 @@ def create(cluster, topic):
     """Two partitions that broker 1 leads."""
     assignments = [{"partition_index": index, "broker_ids": list(BROKERS)} for index in (0, 1)]
     with cluster.admin() as admin:
-        admin.call("CreateTopics", 7, topics=[{"name": topic, "num_partitions": -1, "replication_factor": -1, "assignments": assignments}], timeout_ms=30_000)
+        new = {"name": topic, "num_partitions": -1, "replication_factor": -1, "assignments": assignments}
+        admin.call("CreateTopics", 7, topics=[new], timeout_ms=30_000)
+        admin.wait_for_leaders(topic, 2)
         for index in (0, 1):
-            wait_until(lambda index=index: admin.produce(topic, b"first", partition=index)["error_code"] == 0, "the leader")
+            assert admin.produce(topic, b"first", partition=index)["error_code"] == 0
 
 
-def counted(cluster, what):
-    return [cluster.metric(f"millrace_log_{what}_bytes_total", broker) for broker in BROKERS]
+def counted(cluster, what, before=(0, 0, 0)):
+    return [cluster.metric(f"millrace_log_{what}_bytes_total", broker) - before[broker - 1] for broker in BROKERS]
 
 
 @pytest.mark.parametrize("listener", ["PLAIN", "TLS"])
 def test_large_batches_are_not_copied_and_read_back_whole(cluster, topic, listener):
     create(cluster, topic)
-    appended_before, copied_before = counted(cluster, "appended"), counted(cluster, "copied")
+    appended_before = counted(cluster, "appended")
+    copied_before = counted(cluster, "copied")
     sent = [[records.batch(os.urandom(size + index)) for index in (0, 1)] for size in (270_000, 1_000_000, 516_000, 900_001)]
     with cluster.connect(listener) as client:
         for batches in sent:
@@ -46,17 +49,16 @@ def test_large_batches_are_not_copied_and_read_back_whole(cluster, topic, listen
                 # The broker sets the offset and the leader epoch, which precede these bytes.
                 assert client.fetch(topic, offset, index, max_bytes=1)["records"][16 : len(batch)] == batch[16:]
     total = sum(len(batch) for batches in sent for batch in batches)
-    wait_until(lambda: all(now - before >= total for now, before in zip(counted(cluster, "appended"), appended_before, strict=True)), "the metrics")
-    assert all(now - before < total / 10 for now, before in zip(counted(cluster, "copied"), copied_before, strict=True))
+    wait_until(lambda: min(counted(cluster, "appended", appended_before)) >= total, "the metrics")
+    assert max(counted(cluster, "copied", copied_before)) < total / 10
 
 
 def test_a_stalled_sender_holds_no_place_in_the_log(cluster, topic):
     create(cluster, topic)
     batch = records.batch(os.urandom(900_000))
-    name = topic.encode()
-    request = struct.pack(">hhihhhiih", 0, 3, 1, -1, -1, -1, 30_000, 1, len(name)) + name + struct.pack(">iii", 1, 0, len(batch)) + batch
+    request = frame(produce_request(topic, batch))
     with cluster.connect("PLAIN") as stalled, cluster.connect("PLAIN") as other:
-        stalled.socket.sendall(struct.pack(">i", len(request)) + request[:600_000])
+        stalled.socket.sendall(request[:600_000])
         assert other.produce(topic, os.urandom(700_000))["base_offset"] == 1
         stalled.socket.sendall(request[600_000:])
         assert stalled.receive("Produce", 3, 1)["responses"][0]["partition_responses"][0]["base_offset"] == 2
