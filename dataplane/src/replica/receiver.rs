@@ -22,6 +22,7 @@ use super::protocol::{
 use super::repair::read_for_repair;
 use crate::connection::frame::{BatchFinder, FrameError};
 use crate::io::{BufferLoan, Gather, GatherPart, Io};
+use crate::limits::FRAME_BYTES_HELD_MAX;
 use crate::log::Offset;
 use crate::metrics::health::ReplicaEvent;
 use crate::partition::leader::stream_updates::News;
@@ -63,9 +64,13 @@ impl<I: Io> BatchFinder for AppendedBatch<I> {
         let slot = read_append_header(&mut reader)?;
         let received_bytes = reader.remaining();
         let header = BatchHeader::parse(&reader.read_array().ok()?);
+        let bytes = header
+            .batch_bytes()
+            .ok()
+            .filter(|it| *it >= FRAME_BYTES_HELD_MAX)?;
         let followed = self.slots.borrow().get(&slot).cloned()?;
         let appender = followed.partition.log().appender();
-        appender.lend_buffers(header.batch_bytes().ok()?, received_bytes)
+        appender.lend_buffers(bytes, received_bytes)
     }
 }
 

@@ -26,9 +26,10 @@ use crate::partition::admission::verdict::{LeaderChange, TailBuffer, Verdict};
 use crate::partition::errors;
 use crate::partition::partitions::Partitions;
 use crate::partition::placement::routes::{PartitionKey, Place, TopicRoute};
+use config_tables::topic_config::TopicConfig;
 use config_tables::topic_config::{Origin, is_reserved_topic};
 use control_api::offsets_topic::is_offsets_topic;
-use wire::{Batch, ErrorCode, Records};
+use wire::{Batch, BatchAttributes, Compression, ErrorCode, Records};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Author {
@@ -225,4 +226,16 @@ pub(crate) fn judge_append_error<I: Io>(
         }
         other => Verdict::Refuse(errors::append_error_code(&other)),
     }
+}
+
+/// Whether a batch that is still arriving may pass the checks without a codec, which would need
+/// its records in one piece.
+pub fn may_be_stored_as_sent(
+    config: &TopicConfig,
+    attributes: BatchAttributes,
+    bytes: usize,
+) -> bool {
+    bytes <= config.max_message_bytes as usize
+        && attributes.compression() == Ok(Compression::None)
+        && recompression::wanted(config.compression, attributes).is_none()
 }
