@@ -40,7 +40,7 @@ pub fn take<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
     shard.log_shared.journal.allow_backup();
     (shard.log_shared).allow_interim_checkpoints(UNCHECKPOINTED_BYTES_MAX);
     if metadata.image.feature_level >= Level::SAFE_DEFAULTS {
-        shard.log_shared.journal.allow_large_entries();
+        shard.log_shared.journal.allow_level_12_entries();
         shard.log_shared.track_arrivals();
         shard.log_shared.allow_stored_evictions();
         shard.partitions.wanted_markers.is_enabled.set(true);

@@ -356,7 +356,7 @@ fn only_batches_that_are_too_large_for_the_feature_level_bypass_it() {
     shard.produce(1..2);
     assert!(journaled(&shard.logs[0], 500));
     assert!(!journaled(&shard.logs[0], 50_000));
-    shard.shared.journal.allow_large_entries();
+    shard.shared.journal.allow_level_12_entries();
     assert!(journaled(&shard.logs[0], 130_000));
     assert!(!journaled(&shard.logs[1], 132_000));
     shard.pass(300);

@@ -244,7 +244,7 @@ fn history(seed: u64) -> u64 {
                 },
             );
             shared.journal.allow();
-            shared.journal.allow_large_entries();
+            shared.journal.allow_level_12_entries();
             // Without a backup the journal keeps its size.
             if !(seed / 3).is_multiple_of(4) {
                 shared.journal.allow_backup();

@@ -3,14 +3,15 @@
 //! ```text
 //! journal  | header block | slot 0 | slot 1 | ...        a slot is as long as a pooled buffer
 //! header   "MRJN" | version | salt u64 | slot bytes u32 | first live entry u64 | crc32c
-//! entry    crc32c | bytes u32 | number u64 | lag u32 | segment i64 | position u32 | name bytes u16 | name | batch
+//! entry    crc32c | bytes u32 | number u64 | lag u32 | segment i64 | position u32 | name bytes u15, flag u1 | name | batch
 //! marker   bytes u32 | "MRJM" | version | salt u64 | the journal's path | crc32c | reserved space
 //! backup   header block | "MRJB" | version | the journal's bytes u64 | crc32c | marker
 //! ```
 //! Each write begins at a block and is padded with zeros, so no block with an acknowledged entry is written again. An entry's CRC starts with
 //! the salt, which each process draws anew: neither an earlier process's entries nor a record's value can pass for one. Entries of an earlier
 //! lap have numbers below the first live one. `lag` counts the earlier entries that were not durable yet, which tells a corrupt entry from a
-//! torn write. An entry without a batch is a void: it cancels the earlier entries of its log.
+//! torn write. An entry without a batch is a void: it cancels the earlier entries of its log. The flag, from
+//! feature level 12 on, says that an earlier batch of the log had bypassed the journal and was not durable yet.
 
 use std::borrow::Cow;
 use std::ffi::OsString;
@@ -36,6 +37,7 @@ const VERSION: u16 = 1;
 const HEADER_BYTES: usize = 30;
 const ENTRY_HEADER_BYTES: usize = 34;
 const CRC_BYTES: usize = 4;
+const FOLLOWS_UNFLUSHED: u16 = 1 << 15;
 const BACKUP_FRAME_BYTES: usize = 18;
 /// Bounds the CRC checks, in one slot, of bytes that only look like an entry.
 const SALVAGE_MISSES_MAX: usize = 4_096;
@@ -149,6 +151,8 @@ pub(crate) struct Place<'a> {
     pub(crate) log: &'a str,
     pub(crate) segment: Offset,
     pub(crate) position: u64,
+    /// A power loss may tear the log before this batch.
+    pub(crate) follows_unflushed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -193,7 +197,8 @@ pub(crate) fn append_entry<'a>(
         put(&((number - durable) as u32).to_le_bytes());
         put(&place.segment.0.to_le_bytes());
         put(&(place.position as u32).to_le_bytes());
-        put(&(place.log.len() as u16).to_le_bytes());
+        let flag = u16::from(place.follows_unflushed) * FOLLOWS_UNFLUSHED;
+        put(&(place.log.len() as u16 | flag).to_le_bytes());
         put(place.log.as_bytes());
         parts.for_each(put);
         assert_eq!(filled, bytes, "the batch must be as long as announced");
@@ -294,7 +299,7 @@ fn is_entry_length(length: u32) -> bool {
 fn has_name(bytes: &[u8]) -> bool {
     matches!(
         bytes.get(ENTRY_HEADER_BYTES - 1..),
-        Some([0 | 1, b'a'..=b'z', ..])
+        Some([0 | 1 | 0x80 | 0x81, b'a'..=b'z', ..])
     )
 }
 
@@ -311,7 +316,8 @@ fn parse_entry(slot: &[u8], start: usize, header: Header) -> Option<Entry<'_>> {
     let durable = number.checked_sub(u32::from_le_bytes(take(rest)?).into())?;
     let segment = Offset(i64::from_le_bytes(take(rest)?));
     let position = u32::from_le_bytes(take(rest)?).into();
-    let name_bytes = usize::from(u16::from_le_bytes(take(rest)?));
+    let name_and_flag = u16::from_le_bytes(take(rest)?);
+    let name_bytes = usize::from(name_and_flag & !FOLLOWS_UNFLUSHED);
     let batch = start + ENTRY_HEADER_BYTES + name_bytes..end;
     let covered = slot
         .get(start + CRC_BYTES..end)
@@ -327,6 +333,7 @@ fn parse_entry(slot: &[u8], start: usize, header: Header) -> Option<Entry<'_>> {
             log,
             segment,
             position,
+            follows_unflushed: name_and_flag & FOLLOWS_UNFLUSHED != 0,
         },
         batch,
     })
@@ -346,6 +353,7 @@ mod tests {
         log: "topics/orders/3",
         segment: Offset(1_000),
         position: 70_000,
+        follows_unflushed: false,
     };
 
     /// Entries 6 and 7 in the first block, and the void 8 in the second.

@@ -48,7 +48,7 @@ pub struct Journal {
     pub(super) mode: Cell<Mode>,
     is_allowed: Cell<bool>,
     pub(super) is_backup_allowed: Cell<bool>,
-    are_large_entries_allowed: Cell<bool>,
+    pub(crate) are_level_12_entries_allowed: Cell<bool>,
     is_wanted: Cell<bool>,
     /// Wakes the task that extends the file.
     pub(super) resized: Event,
@@ -84,9 +84,9 @@ impl Journal {
         self.is_backup_allowed.set(true);
     }
 
-    /// From feature level 12 on. An earlier version would not salvage them from a damaged journal.
-    pub fn allow_large_entries(&self) {
-        self.are_large_entries_allowed.set(true);
+    /// Allows larger entries and flagged ones. An earlier version would not read them all.
+    pub fn allow_level_12_entries(&self) {
+        self.are_level_12_entries_allowed.set(true);
     }
 
     /// Bytes of the journal that are in use, and its size. Both are 0 until it is prepared.
@@ -226,7 +226,7 @@ impl Journal {
         if !log.has_large_writes(entry_bytes) {
             return true;
         }
-        let bytes_max = if self.are_large_entries_allowed.get() {
+        let bytes_max = if self.are_level_12_entries_allowed.get() {
             JOURNAL_ENTRY_BYTES_MAX
         } else {
             LARGE_WRITE_BYTES

@@ -192,6 +192,7 @@ fn collect<'a>(
                 segment: entry.place.segment,
                 position: entry.place.position,
                 bytes: slot.slice(entry.batch),
+                follows_unflushed: entry.place.follows_unflushed,
             });
         }
     }

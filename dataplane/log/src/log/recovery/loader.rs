@@ -430,8 +430,9 @@ impl<'a, I: Io> Recovery<'a, I> {
         let synced = self.synced.filter(|it| it.base == base);
         let stranded = scanner.batch_behind(end, index.next_offset()).await?;
         // A journaled batch is often durable before an earlier one that bypassed the journal.
-        let was_replayed = |position| synced.is_some_and(|it| it.run_starts.contains(&position));
-        self.has_stranded_batch |= stranded.is_some_and(|position| !was_replayed(position));
+        let may_follow_tear =
+            |position| synced.is_some_and(|it| it.after_tears.contains(&position));
+        self.has_stranded_batch |= stranded.is_some_and(|position| !may_follow_tear(position));
         scanner.stop_reading_ahead();
         self.partial = scanner
             .bytes(block_floor(end), (end - block_floor(end)) as usize)

@@ -16,6 +16,8 @@ pub(crate) struct Extent {
     pub(crate) segment: Offset,
     pub(crate) position: u64,
     pub(crate) bytes: Slice,
+    /// Earlier bytes that the replay does not have may never have been durable.
+    pub(crate) follows_unflushed: bool,
 }
 
 impl Extent {

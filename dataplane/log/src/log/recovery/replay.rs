@@ -9,7 +9,6 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::io;
-use std::iter;
 use std::mem::take;
 use std::path::{Path, PathBuf};
 
@@ -215,13 +214,12 @@ async fn complete_log<I: Io>(
             *reused = Some(buffer);
         }
         let is_new = patch.span().start == 0;
-        let after_gaps = (extents.windows(2)).filter(|pair| pair[0].end() < pair[1].position);
-        let run_starts = iter::once(&extents[0]).chain(after_gaps.map(|pair| &pair[1]));
+        let after_tears = extents.iter().rev().take_while(|it| it.follows_unflushed);
         last = Some(Unsynced {
             file,
             segment: SyncedSegment {
                 base: extents[0].segment,
-                run_starts: run_starts.map(|extent| extent.position).collect(),
+                after_tears: after_tears.map(|extent| extent.position).collect(),
             },
             is_new,
         });

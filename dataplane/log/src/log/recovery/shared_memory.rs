@@ -36,6 +36,7 @@ impl<R: Fn(u64, &mut [u8]) -> io::Result<()>> Remains<R> {
             segment: run.segment,
             position: run.position + run.written as u64,
             bytes: self.copy(source, run.bytes - run.written)?,
+            follows_unflushed: false,
         })
     }
 

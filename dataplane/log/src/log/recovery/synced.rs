@@ -12,9 +12,9 @@ use crate::log::types::Offset;
 #[derive(Debug)]
 pub(crate) struct SyncedSegment {
     pub(crate) base: Offset,
-    /// Where each run of replayed bytes begins. The bytes before it bypassed the journal or were
-    /// written back.
-    pub(crate) run_starts: Vec<u64>,
+    /// The positions of the replayed batches that a torn write may precede, because neither they
+    /// nor later ones say that everything before them was durable.
+    pub(crate) after_tears: Vec<u64>,
 }
 
 /// One synced segment for each log's directory. Clones share their entries.

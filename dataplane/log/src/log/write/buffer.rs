@@ -76,6 +76,7 @@ impl<I: Io> Writer<I> {
             self.allocate_early(&segment);
         } else {
             self.copy_to_tail(&segment, parts, next_offset);
+            self.journaled.bypassed_end.set(next_offset);
             self.keep(&offsets, bytes, acknowledgement);
             self.schedule_write();
         }

@@ -96,6 +96,8 @@ impl<I: Io> Writer<I> {
             log: self.name(),
             segment: segment.segment.base,
             position,
+            follows_unflushed: state.progress.flushed() < self.journaled.bypassed_end.get()
+                && journal.are_level_12_entries_allowed.get(),
         };
         let user: Weak<Self> = Rc::downgrade(self);
         let (number, slice) =
@@ -276,6 +278,7 @@ impl<I: Io> Writer<I> {
             log: self.name(),
             segment: Offset(0),
             position: 0,
+            follows_unflushed: false,
         };
         for _ in 0..VOID_COPIES {
             while !(journal.has_space_for_void(entry)? && self.reserve_in_journal(0)) {

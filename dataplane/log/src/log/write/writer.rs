@@ -54,6 +54,8 @@ pub(super) struct Journaled<I: Io> {
     pub(super) open_pin_end: Cell<Option<Offset>>,
     /// The number of its newest entry, unless that has been voided.
     pub(super) last_entry: Cell<Option<u64>>,
+    /// The end of its last batch that went straight to the segment.
+    pub(super) bypassed_end: Cell<Offset>,
     pub(super) activity: LogActivity,
     /// A task waits for buffers to write the staged batches back.
     pub(super) awaits_buffers: Cell<bool>,
@@ -120,6 +122,7 @@ impl<I: Io> Writer<I> {
                 staged: RefCell::new(Staged::new()),
                 pins: RefCell::default(),
                 open_pin_end: Cell::new(None),
+                bypassed_end: Cell::default(),
                 last_entry: Cell::new(None),
                 activity: LogActivity::default(),
                 awaits_buffers: Cell::new(false),

@@ -189,6 +189,7 @@ fn a_torn_large_batch_before_a_journaled_one_is_no_loss() {
     for seed in 0..40 {
         let simulation = simulation(seed);
         let shard = Shard::with_journal(&simulation, config);
+        shard.shared.journal.allow_level_12_entries();
         let log = &shard.logs[0];
         simulation.crash_after(HOST, 20 + seed, CrashKind::PowerLost);
         let producing = async {
@@ -204,4 +205,24 @@ fn a_torn_large_batch_before_a_journaled_one_is_no_loss() {
         torn += usize::from(restarted.logs[0].log_end() < log.log_end());
     }
     assert!(torn > 0);
+}
+
+#[test]
+fn a_corrupt_large_batch_that_was_flushed_before_a_journaled_one_is_a_loss() {
+    let simulation = simulation(1);
+    let shard = Shard::with_journal(&simulation, durable());
+    shard.shared.journal.allow_level_12_entries();
+    let log = &shard.logs[0];
+    let producing = async {
+        append_awaited(log, &one(&value(1, 140_000))).await;
+        for number in 2..4 {
+            let small = append_awaited(log, &one(&value(number, 100))).await;
+            log.wait(small.next_offset, Level::Flushed).await.unwrap();
+        }
+    };
+    shard.io.run(producing).unwrap();
+    simulation.crash(HOST, CrashKind::PowerLost);
+    let segment = format!("{}/{:020}.log", directory(0), 0);
+    assert!(simulation.flip_bit(HOST, segment, 70_000, 0));
+    assert_eq!(Shard::boot(&simulation, durable()).losses(), 1);
 }
