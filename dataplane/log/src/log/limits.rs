@@ -61,7 +61,7 @@ pub const STAGED_BYTES_MAX: usize = 192 * 1024;
 pub const STAGED_BATCHES_MAX: usize = 1024;
 pub const STAGED_MS_MAX: u64 = 30_000;
 
-/// Replaces [`STAGED_BYTES_MAX`] for a fast log.
+/// Replaces [`STAGED_BYTES_MAX`] for a fast log, and after a large batch.
 pub const FAST_STAGED_BYTES_MAX: usize = 624 * 1024;
 
 /// Write-backs that one shard has in flight: few while the journal has space, so that they do not delay its writes.

@@ -10,7 +10,7 @@ const IDLE_MS: u64 = 1_000;
 /// A write was queued if it took this many times the lowest latency, and the margin on top.
 const QUEUED_FACTOR: u64 = 3;
 const QUEUED_MARGIN_NANOS: u64 = 1_000_000;
-/// With less in flight, a slow write shows a slower device, and not a queue of the broker's own.
+/// With less in flight, a slow write says nothing: the device may just have become slower.
 const QUEUED_BYTES_MIN: usize = 2 * JOURNAL_ENTRY_BYTES_MAX;
 
 /// Shards use it without a lock. A race between them costs one sample.
@@ -49,7 +49,7 @@ impl JournalDevice {
         self.writes_in_flight.fetch_sub(1, Relaxed);
     }
 
-    /// Takes in a successful write before it ends. Returns whether it has waited in a queue.
+    /// Takes in a successful write. Returns whether it has waited in a queue.
     pub(super) fn measure(&self, began: Instant, now: Instant) -> bool {
         let nanos = now.nanos_since(began);
         let known = self.latency_nanos(began);
@@ -57,8 +57,11 @@ impl JournalDevice {
             self.lowest_nanos.store(nanos, Relaxed);
         }
         self.note_busy(now);
+        known.is_some_and(|lowest| nanos > QUEUED_FACTOR * lowest + QUEUED_MARGIN_NANOS)
+    }
+
+    pub(super) fn is_loaded(&self) -> bool {
         self.bytes_in_flight.load(Relaxed) >= QUEUED_BYTES_MIN
-            && known.is_some_and(|lowest| nanos > QUEUED_FACTOR * lowest + QUEUED_MARGIN_NANOS)
     }
 
     pub(super) fn note_busy(&self, now: Instant) {

@@ -47,7 +47,7 @@ impl Saturation {
         self.is_full
     }
 
-    /// Takes in a successful journal write.
+    /// Takes in a successful journal write, before the device is told of its end.
     pub(super) fn note_write(
         &mut self,
         device: &JournalDevice,
@@ -58,6 +58,7 @@ impl Saturation {
         let was_queued = device.measure(began, now);
         match &mut self.queue {
             _ if self.is_full || !was_queued => self.queue = None,
+            _ if !device.is_loaded() => {}
             Some(queue) if began <= queue.last_write_ended.after_ms(STANDING_QUEUE_MS) => {
                 queue.last_write_ended = now;
                 queue.written_bytes += bytes as u64;

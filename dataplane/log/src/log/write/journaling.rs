@@ -14,7 +14,7 @@ use crate::log::journal::pins::JournalUser;
 use crate::log::journal::policy::Route;
 use crate::log::limits::{
     FAST_STAGED_BYTES_MAX, GATHERED_BYTES, GATHERING_MS_MAX, GATHERING_PARTS_OF_FLUSH,
-    SHORTAGE_STALL_MS, STAGED_BATCHES_MAX, STAGED_BYTES_MAX,
+    LARGE_WRITE_BYTES, SHORTAGE_STALL_MS, STAGED_BATCHES_MAX, STAGED_BYTES_MAX,
 };
 use crate::log::memory::staged::StagedBatch;
 use crate::log::progress::Supply;
@@ -111,9 +111,10 @@ impl<I: Io> Writer<I> {
             bytes: slice,
             next_offset,
         });
-        let bytes_max = match self.journaled.activity.is_fast() {
-            true => FAST_STAGED_BYTES_MAX,
-            false => STAGED_BYTES_MAX,
+        let bytes_max = if self.journaled.activity.is_fast() || bytes > LARGE_WRITE_BYTES {
+            FAST_STAGED_BYTES_MAX
+        } else {
+            STAGED_BYTES_MAX
         };
         let is_large = staged.bytes() >= bytes_max || staged.count() >= STAGED_BATCHES_MAX;
         drop(staged);
