@@ -91,6 +91,25 @@ fn the_maximum_lag_overrides_the_dirty_ratio_and_rolls_an_idle_segment() {
 }
 
 #[test]
+fn a_record_from_the_future_does_not_put_off_the_maximum_lag() {
+    let world = simulation(1);
+    let io = world.boot(HOST);
+    let config = compacted_with(CompactionConfig {
+        max_lag_ms: 60_000,
+        ..COMPACTION
+    });
+    io.run(async {
+        let log = open(&io, config).await;
+        let batch = keyed(io.wall_clock_ms() + 3_600_000, [1], Some(&[7]));
+        append(&log, &batch.build()).await;
+        assert!(!log.cleaner().roll_for_cleaning());
+        world.move_wall_clock(61_000);
+        assert!(log.cleaner().roll_for_cleaning());
+    })
+    .unwrap();
+}
+
+#[test]
 fn back_dated_records_roll_a_segment_only_every_five_minutes() {
     let world = simulation(1);
     let io = world.boot(HOST);
