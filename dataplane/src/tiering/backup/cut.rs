@@ -83,6 +83,10 @@ pub(super) async fn announce<I: Io>(
 /// The recovery point must not be later than the cut, also where the host's clock is slightly
 /// ahead. Nor should it precede the previous one because another broker has measured that.
 fn time_of_cut(clock: ClockReading, previous_ms: i64) -> i64 {
+    // Just after its start, a broker cannot tell whether its clock is right.
+    if clock.earliest_ms == 0 && previous_ms > 0 {
+        return previous_ms.min(clock.wall_ms);
+    }
     let earliest_ms = clock.earliest_ms.max(clock.wall_ms - SKEW_MS_MAX);
     let is_plausible = (earliest_ms..earliest_ms + SKEW_MS_MAX).contains(&previous_ms);
     if is_plausible {
@@ -178,5 +182,20 @@ async fn call_for_backup<I: Io>(
     match call.response().await? {
         BrokerResponse::Backup(response) => Ok(response),
         _ => Err(CallError::Unreachable),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_broker_that_has_not_learned_the_time_does_not_advance_the_recovery_point() {
+        let unknown = ClockReading {
+            earliest_ms: 0,
+            ..ClockReading::exact(900_000)
+        };
+        assert_eq!(time_of_cut(unknown, 300_000), 300_000);
+        assert_eq!(time_of_cut(ClockReading::exact(900_000), 300_000), 900_000);
     }
 }
