@@ -73,21 +73,36 @@ def test_a_broker_restored_from_an_older_copy_does_not_truncate_the_others(broke
     assert "older copy" in (brokers.data / "logs" / "broker-1.log").read_text()
 
 
-def test_a_copy_taken_just_before_a_kill_does_not_lead_alone(brokers, topic, tmp_path):
+def restart_alone_on_a_recent_copy(brokers, topic, copy, value):
+    """The copy of broker 1 lacks only `value`. Returns the error and the offset of the next record."""
     data = brokers.data / "broker-1"
     with Connection(brokers) as connection:
         assert connection.set_config(topic, "min.insync.replicas", "1") == NONE
     os.kill(brokers.pid("broker", 1), signal.SIGSTOP)
-    subprocess.run(["cp", "-a", data, tmp_path / "copy"], check=True)
+    subprocess.run(["cp", "-a", data, copy], check=True)
     os.kill(brokers.pid("broker", 1), signal.SIGCONT)
-    write(brokers, topic, b"after the copy")
+    write(brokers, topic, value)
     for number in (3, 2, 1):
         brokers.kill("broker", number)
     shutil.rmtree(data)
-    subprocess.run(["cp", "-a", tmp_path / "copy", data], check=True)
+    subprocess.run(["cp", "-a", copy, data], check=True)
     start(brokers, [1])
     with Connection(brokers) as connection:
-        assert connection.produce(topic, batch([b"too early"]))[0] != NONE
+        return connection.produce(topic, batch([b"early"]))
+
+
+def test_a_copy_taken_just_before_a_kill_does_not_lead_alone(brokers, topic, tmp_path):
+    # Too large for the journal, which would complete the copy.
+    value = b"after the copy" * 10_000
+    error, _ = restart_alone_on_a_recent_copy(brokers, topic, tmp_path / "copy", value)
+    assert error != NONE
+    start(brokers, BROKERS)
+    assert_stored(brokers, topic, [b"first", value])
+
+
+def test_a_copy_leads_alone_only_if_the_journal_in_shared_memory_has_completed_it(brokers, topic, tmp_path):
+    error, offset = restart_alone_on_a_recent_copy(brokers, topic, tmp_path / "copy", b"after the copy")
+    assert error != NONE or offset == 2
     start(brokers, BROKERS)
     assert_stored(brokers, topic, [b"first", b"after the copy"])
 

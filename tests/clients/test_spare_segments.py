@@ -45,10 +45,16 @@ def test_a_partition_takes_a_prepared_file_and_another_is_made(cluster, topic):
     wait_until(lambda: all_prepared(cluster), "prepared segments")
     before = spare_files(cluster)
     assert len(before) == SPARES and all(file.stat().st_size == 1 << 20 for file in before)
+    # Each shard's newest file goes first, so an older one may stay while its replacements are taken.
+    by_shard = [{file.stat().st_ino for file in before if file.parent == shard} for shard in {it.parent for it in before}]
     create_topic(cluster.bootstrap, topic, partitions=PARTITIONS)
     load = Load(cluster, topic, idempotent=True)
     load.wait_for_more()
-    wait_until(lambda: not set(before) & set(spare_files(cluster)), "the files to be taken")
+
+    def segments():
+        return {file.stat().st_ino for file in (cluster.data / "broker-1" / "topics").glob(f"{topic}-*/*/*.log")}
+
+    wait_until(lambda: all(inodes & segments() for inodes in by_shard), "a file of each shard to become a segment")
     load.stop()
     wait_until(lambda: all_prepared(cluster), "new ones")
     check_each_once_and_in_order(load, read_all(cluster, topic))
