@@ -84,6 +84,8 @@ impl Level {
     pub const HANDOVERS: Level = Level(11);
     /// From here on the cluster has a common clock, and stores what its safe defaults need.
     pub const SAFE_DEFAULTS: Level = Level(12);
+    /// From here on a leader may be told to append a commit marker before the producer's next batch.
+    pub const MARKERS_IN_TICKETS: Level = Level(12);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);
 

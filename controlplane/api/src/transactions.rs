@@ -36,6 +36,18 @@ pub struct Marker {
     pub commit: bool,
 }
 
+impl Marker {
+    /// The marker of a commit that has raised the epoch to that of `producer`, if that producer's
+    /// next transaction is `number`.
+    pub fn commit_before(producer: Producer, number: i32) -> Marker {
+        Marker {
+            producer,
+            number: number.wrapping_sub(1) & i32::MAX,
+            commit: true,
+        }
+    }
+}
+
 /// Whether transaction `number` is later than `other`. Numbers are never negative and wrap around after `i32::MAX`.
 pub fn is_after(number: i32, other: i32) -> bool {
     let distance = number.wrapping_sub(other) & i32::MAX;

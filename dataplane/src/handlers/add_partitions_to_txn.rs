@@ -173,10 +173,10 @@ async fn admit<I: Io>(
             epoch: transaction.producer_epoch,
         },
         partitions: partitions.into_iter().collect(),
-        mode: match (is_producer, transaction.verify_only) {
-            (true, _) => AdmitMode::Add,
-            (false, true) => AdmitMode::Verify,
-            (false, false) => AdmitMode::AddImplicitly,
+        mode: if transaction.verify_only && !is_producer {
+            AdmitMode::Verify
+        } else {
+            AdmitMode::Add
         },
     };
     let connection = is_producer.then_some(context.peer.number);

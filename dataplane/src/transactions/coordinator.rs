@@ -277,7 +277,8 @@ impl<I: Io> Coordinator<I> {
                 let state = slot.state.borrow();
                 let record = state.record.as_ref();
                 let pending = state.pending.as_ref().map(|one| &one.change.action);
-                let step = match rules::admit(record, &state.markers, request, joined) {
+                let level = self.metadata.with_image(|image| image.feature_level);
+                let step = match rules::admit(record, &state.markers, request, joined, level) {
                     // The controllers stage offsets only for a transaction that they know.
                     Step::Admitted(_)
                         if request.partitions.is_empty() && state.has_own_reservation() =>
@@ -298,7 +299,10 @@ impl<I: Io> Coordinator<I> {
             };
             joined = joined.or(open.filter(|_| stays_open));
             match step {
-                Step::Admitted(admitted) if stays_open && admitted.missing.is_empty() => {
+                Step::Admitted(admitted)
+                    if stays_open
+                        && (request.mode != AdmitMode::Verify || admitted.missing.is_empty()) =>
+                {
                     if !is_confirmed && !self.may_admit_unconfirmed(request) {
                         self.confirm(&slot, deadline).await?;
                     }

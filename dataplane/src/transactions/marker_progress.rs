@@ -126,6 +126,12 @@ impl MarkerProgress {
         queue.is_none_or(|queue| queue.visible == queue.markers.len())
     }
 
+    /// Whether `marker` is the only one for the partition that is not visible.
+    pub(super) fn lacks_only(&self, partition: &PartitionId, marker: Marker) -> bool {
+        let queue = self.partitions.get(partition);
+        queue.is_some_and(|queue| queue.markers.range(queue.visible..).eq([&marker]))
+    }
+
     /// The partitions with a marker that is not visible yet.
     pub(super) fn awaited(&self) -> impl Iterator<Item = PartitionId> {
         let partitions = self.partitions.iter();

@@ -16,9 +16,10 @@
 mod tests;
 
 use super::marker_progress::MarkerProgress;
+use control_api::level::Level;
 use control_api::transactions::calls::{AdmitMode, AdmitRequest, Admitted};
 use control_api::transactions::record::{Ending, TransactionAction, TransactionRecord};
-use control_api::transactions::{PARTITIONS_MAX, Producer, UNFINISHED_MAX, next_number};
+use control_api::transactions::{Marker, PARTITIONS_MAX, Producer, UNFINISHED_MAX, next_number};
 use wire::ErrorCode;
 
 /// The highest epoch that a producer gets. One more is reserved for the markers that fence it.
@@ -85,6 +86,7 @@ pub(super) fn admit(
     markers: &MarkerProgress,
     request: &AdmitRequest,
     joined: Option<i32>,
+    level: Level,
 ) -> Step {
     let record = match check_producer(record, request.producer) {
         Ok(record) => record,
@@ -124,13 +126,17 @@ pub(super) fn admit(
         AdmitMode::Verify | AdmitMode::Add | AdmitMode::AddImplicitly => {}
     }
     // A batch that overtook the previous marker would become part of the previous transaction.
-    match partitions
-        .into_iter()
-        .any(|one| !markers.is_visible(one) && is_added(one))
-    {
-        true => Step::Hold,
-        false => Step::Admitted(Admitted { number, missing }),
+    // A leader can append a commit marker itself: the raised epoch tells it when one is missing.
+    let previous = Marker::commit_before(request.producer, number);
+    let is_raised = record.previous.is_some();
+    let may_append = request.mode == AdmitMode::AddImplicitly && level >= Level::MARKERS_IN_TICKETS;
+    for partition in partitions.filter(|it| !markers.is_visible(it) && is_added(it)) {
+        if !(may_append && is_raised && markers.lacks_only(partition, previous)) {
+            return Step::Hold;
+        }
+        missing.push(*partition);
     }
+    Step::Admitted(Admitted { number, missing })
 }
 
 /// EndTxn. Version 5 and later bump the epoch (KIP-890).

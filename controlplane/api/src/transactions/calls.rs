@@ -8,7 +8,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 pub enum AdmitMode {
     /// Adds them, for AddPartitionsToTxn and AddOffsetsToTxn.
     Add,
-    /// Adds them, for Produce and TxnOffsetCommit of transaction version 2 (KIP-890).
+    /// Adds them, for Produce and TxnOffsetCommit of transaction version 2 (KIP-890). The caller
+    /// appends the previous commit marker where [`Admitted::missing`] says so.
     AddImplicitly,
     /// Reports them as missing.
     Verify,
@@ -28,7 +29,8 @@ pub struct AdmitRequest {
 pub struct Admitted {
     /// The number of the open transaction.
     pub number: i32,
-    /// With [`AdmitMode::Verify`], the partitions that are not in the transaction.
+    /// With [`AdmitMode::Verify`], the partitions that are not in the transaction. With
+    /// [`AdmitMode::AddImplicitly`], those that may lack the [`Marker::commit_before`] it.
     pub missing: Vec<PartitionId>,
 }
 

@@ -148,8 +148,20 @@ impl Admission {
         };
         let answer = shard.transaction_router.admit(request).await;
         let answer = answer.map(|it| (it.number, BTreeSet::from_iter(it.missing)));
+        let is_adding = mode == AdmitMode::AddImplicitly;
+        // The partition would refuse a batch that needs a marker during a backup's cut.
+        if is_adding
+            && answer
+                .as_ref()
+                .is_ok_and(|(_, missing)| !missing.is_empty())
+        {
+            Box::pin(shard.partitions.cut_gate.pass(&shard.io)).await;
+        }
         for key in keys {
             let result = match &answer {
+                Ok((number, missing)) if is_adding && missing.contains(&id(&key)) => {
+                    Ok(Ticket::added_after_commit(*number))
+                }
                 Ok((_, missing)) if missing.contains(&id(&key)) => {
                     Err(ErrorCode::TransactionAbortable)
                 }

@@ -5,9 +5,9 @@ use crate::io::Instant;
 use crate::transactions::slot::{Duty, Pending, State};
 use control_api::groups::Authority;
 use control_api::ids::TopicId;
+use control_api::transactions::PartitionId;
 use control_api::transactions::calls::MarkerSafety;
 use control_api::transactions::record::TransactionChange;
-use control_api::transactions::{Marker, PartitionId};
 
 const TIMEOUT_MS: i32 = 60_000;
 const TIMEOUT_MS_MAX: i32 = 900_000;
@@ -143,6 +143,7 @@ impl Id {
             markers,
             &request(producer, mode, partitions),
             None,
+            Level::NEWEST,
         ) {
             Step::Propose(action) => {
                 self.commit(action);
@@ -317,12 +318,52 @@ fn an_add_is_committed_at_once_but_answered_after_the_previous_marker() {
 }
 
 #[test]
+fn a_leader_may_append_only_the_marker_of_a_commit_that_raised_the_epoch() {
+    for (commit, bumps, expected) in [
+        (COMMIT, V2, admitted(2, &[0])),
+        (ABORT, V2, Step::Hold),
+        (COMMIT, V1, Step::Hold),
+    ] {
+        let mut id = Id::open(0);
+        id.end(at(0), commit, bumps);
+        let producer = id.record().producer;
+        let step = id.admit(producer, AdmitMode::AddImplicitly, &[0, 1]);
+        assert_eq!(step, expected);
+        assert_eq!(id.add(producer, &[0]), Step::Hold);
+        let request = request(producer, AdmitMode::AddImplicitly, &[0]);
+        let markers = &id.state.markers;
+        let step = admit(Some(id.record()), markers, &request, None, Level::BACKUP);
+        assert_eq!(step, Step::Hold);
+    }
+}
+
+#[test]
+fn a_leader_waits_while_two_markers_are_missing() {
+    let mut id = Id::open(0);
+    id.end(at(0), COMMIT, V2);
+    id.admit(at(1), AdmitMode::AddImplicitly, &[0]);
+    id.end(at(1), COMMIT, V2);
+    assert_eq!(id.admit(at(2), AdmitMode::AddImplicitly, &[0]), Step::Hold);
+    id.state
+        .markers
+        .reached(partition(0), 1, MarkerSafety::Visible);
+    let step = id.admit(at(2), AdmitMode::AddImplicitly, &[0]);
+    assert_eq!(step, admitted(3, &[0]));
+}
+
+#[test]
 fn a_held_add_does_not_open_the_next_transaction() {
     let mut id = Id::open(0);
     id.end(at(0), ABORT, V1);
     let request = request(at(0), AdmitMode::Add, &[0]);
     assert_eq!(
-        admit(Some(id.record()), &id.state.markers, &request, Some(1)),
+        admit(
+            Some(id.record()),
+            &id.state.markers,
+            &request,
+            Some(1),
+            Level::NEWEST
+        ),
         INVALID_STATE
     );
 }

@@ -1,12 +1,16 @@
 //! Transactions while leaders, coordinators and controllers fail: the faults that Jepsen found in Redpanda and Bufstream.
 
 use control_api::ids::BrokerId;
+use dataplane::io::Io;
+use dataplane::task::select::until;
 use millrace_tests::cluster::control::Way;
-use millrace_tests::cluster::transactional::calls::{Body, is_retriable};
+use millrace_tests::cluster::transactional::calls::{Body, Protocol, is_retriable};
 use millrace_tests::cluster::transactional::workload;
 use wire::ErrorCode;
 
-use crate::transactions_simulated::rig::{LONG_TIMEOUT_MS, SHORT_TIMEOUT_MS, in_both_protocols};
+use crate::transactions_simulated::rig::{
+    LONG_TIMEOUT_MS, SHORT_TIMEOUT_MS, in_both_protocols, with_rig,
+};
 
 /// Duplicates and inconsistent offsets in Redpanda, and offset 0 for an acknowledged write in Bufstream.
 #[test]
@@ -130,5 +134,38 @@ fn a_leader_aborts_a_transaction_that_no_coordinator_knows() {
 
         rig.restart_all(|rig| rig.cluster.control.borrow_mut().offsets.retire_producers());
         rig.assert_committed(&[committed]);
+    });
+}
+
+#[test]
+fn a_batch_is_appended_before_the_previous_commit_marker_is_visible() {
+    with_rig(&[], |rig| {
+        let mut instance = rig.instance(Protocol::V2, LONG_TIMEOUT_MS);
+        rig.cluster.tolerate_slow_replicas();
+        let first = rig.open(&mut instance);
+        // A stopped follower keeps the marker from becoming visible.
+        let coordinator = rig.coordinator();
+        let follower = [2, 3]
+            .map(BrokerId)
+            .into_iter()
+            .find(|it| *it != coordinator);
+        let follower = rig.cluster.running(follower.unwrap()).unwrap().clone();
+        follower.stop();
+        rig.run(instance.commit()).unwrap();
+        rig.run(instance.begin()).unwrap();
+        let batch = rig.run(instance.withhold_batch(&rig.place)).unwrap();
+        let leader = rig.replica(rig.leader());
+        let visible = leader.high_watermark();
+        let customer = rig.cluster.customer();
+        let sending = workload::deliver(&customer, rig.leader(), &batch);
+        let io = &rig.cluster.clients;
+        assert_eq!(rig.run(until(io, io.now().after_ms(200), sending)), None);
+        assert_eq!(leader.high_watermark(), visible);
+        assert!(leader.log_end().0 > visible.0 + 1, "the batch waits");
+
+        follower.go_on();
+        assert_eq!(rig.deliver(rig.leader(), &batch), ErrorCode::None);
+        rig.run(instance.abort()).unwrap();
+        rig.assert_committed(&[first]);
     });
 }

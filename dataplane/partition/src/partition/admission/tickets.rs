@@ -4,7 +4,7 @@
 //! the two steps, so the partition checks the ticket against the producer's state in the same step in which it appends.
 
 use crate::log::{Offset, ProducerTransaction};
-use control_api::transactions::is_after;
+use control_api::transactions::{Marker, Producer, is_after};
 use wire::ErrorCode;
 
 /// The retriable error for a batch whose transaction could not be checked. All clients retry it without refreshing their metadata.
@@ -20,6 +20,8 @@ pub enum Ticket {
     Verified([u8; 4]),
     /// The coordinator added the partition to the transaction with this number, whose sequences start at 0 (KIP-890).
     Added([u8; 4]),
+    /// As `Added`, and the commit marker of the transaction before must precede the batch.
+    AddedAfterCommit([u8; 4]),
 }
 
 impl Ticket {
@@ -35,18 +37,42 @@ impl Ticket {
         Ticket::Added(number.to_le_bytes())
     }
 
+    pub fn added_after_commit(number: i32) -> Ticket {
+        Ticket::AddedAfterCommit(number.to_le_bytes())
+    }
+
+    /// The marker that the partition must append before this producer's batch.
+    pub(crate) fn missing_marker(
+        self,
+        producer: Producer,
+        state: Option<&ProducerTransaction>,
+    ) -> Option<Marker> {
+        let Ticket::AddedAfterCommit(number) = self else {
+            return None;
+        };
+        let marker = Marker::commit_before(producer, i32::from_le_bytes(number));
+        let last = state.and_then(last_marker);
+        let is_present = last.is_some_and(|(last, _)| !is_after(marker.number, last));
+        // The marker would end the batch's own transaction.
+        let has_begun =
+            state.is_some_and(|it| it.first_offset.is_some() && it.epoch == producer.epoch);
+        (!is_present && !has_begun).then_some(marker)
+    }
+
     pub(crate) fn check(self, state: Option<&ProducerTransaction>) -> Result<(), ErrorCode> {
         let first_offset = state.and_then(|it| it.first_offset);
         match self {
             Ticket::Open(_) if first_offset.map(Ticket::open) == Some(self) => Ok(()),
             // The retry asks the coordinator, which knows whether the transaction has ended.
             Ticket::None | Ticket::Open(_) => Err(UNVERIFIED),
-            Ticket::Verified(number) | Ticket::Added(number) => match state.and_then(last_marker) {
-                Some((last, _)) if !is_after(i32::from_le_bytes(number), last) => {
-                    Err(ErrorCode::InvalidTxnState)
+            Ticket::Verified(number) | Ticket::Added(number) | Ticket::AddedAfterCommit(number) => {
+                match state.and_then(last_marker) {
+                    Some((last, _)) if !is_after(i32::from_le_bytes(number), last) => {
+                        Err(ErrorCode::InvalidTxnState)
+                    }
+                    Some(_) | None => Ok(()),
                 }
-                Some(_) | None => Ok(()),
-            },
+            }
         }
     }
 }
@@ -70,7 +96,11 @@ mod tests {
 
     #[test]
     fn a_marker_voids_the_tickets_of_its_transaction() {
-        for ticket in [Ticket::verified(5), Ticket::added(5)] {
+        for ticket in [
+            Ticket::verified(5),
+            Ticket::added(5),
+            Ticket::added_after_commit(5),
+        ] {
             assert_eq!(ticket.check(None), Ok(()));
             assert_eq!(ticket.check(Some(&state(None, Some(4)))), Ok(()));
             for last in [5, 6] {
@@ -80,6 +110,22 @@ mod tests {
         }
         let wrapped = Ticket::added(0).check(Some(&state(None, Some(i32::MAX))));
         assert_eq!(wrapped, Ok(()));
+    }
+
+    #[test]
+    fn a_ticket_brings_a_marker_only_to_a_log_that_lacks_it() {
+        let producer = Producer { id: 1, epoch: 1 };
+        let missing = |ticket: Ticket, state| ticket.missing_marker(producer, Some(&state));
+        let ticket = Ticket::added_after_commit(5);
+        let marker = missing(ticket, state(Some(2), Some(3))).unwrap();
+        assert_eq!((marker.number, marker.commit), (4, true));
+        assert_eq!(missing(ticket, state(None, Some(4))), None);
+        assert_eq!(missing(Ticket::added(5), state(Some(2), Some(3))), None);
+        let begun = ProducerTransaction {
+            epoch: 1,
+            ..state(Some(2), None)
+        };
+        assert_eq!(missing(ticket, begun), None);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use crate::partition::admission::validation::Validated;
 use crate::partition::admission::verdict::{TailBuffer, Verdict};
 use crate::partition::partitions::Partitions;
 use crate::partition::placement::routes::TopicRoute;
+use control_api::transactions::Producer;
 use wire::{Batch, ErrorCode};
 
 const _: () = assert!(size_of::<Validated>() == 16, "every batch carries one");
@@ -34,10 +35,13 @@ pub(crate) fn redeem<I: Io>(
         return Ok(Some(known));
     }
     let (header, now) = (&batch.header, partitions.io.now());
-    let state = partition
-        .log
-        .producer_table()
-        .transaction_of(header.producer_id);
+    let producers = partition.log.producer_table();
+    let mut state = producers.transaction_of(header.producer_id);
+    let producer = Producer {
+        id: header.producer_id,
+        epoch: header.producer_epoch,
+    };
+    let missing_marker = validated.ticket.missing_marker(producer, state.as_ref());
     let deferred = &partition.deferred;
     let checked = match validated.refusal {
         _ if (state.as_ref()).is_some_and(|it| header.producer_epoch < it.epoch) => {
@@ -46,6 +50,10 @@ pub(crate) fn redeem<I: Io>(
         Some(error) => Err(error),
         None => match deferred.refusal(header, partition.epoch(), now) {
             Some(error) => Err(error),
+            // No marker may be appended while a backup takes its cut.
+            None if missing_marker.is_some() && partitions.cut_gate.is_closed() => {
+                Err(ErrorCode::ConcurrentTransactions)
+            }
             None => validated.ticket.check(state.as_ref()),
         },
     };
@@ -64,14 +72,20 @@ pub(crate) fn redeem<I: Io>(
         partitions.transaction_metrics.count_refusal(error);
         return Err(Verdict::Refuse(error));
     }
+    if let Some(marker) = missing_marker {
+        partition.transactions().append_marker(marker)?;
+        state = producers.transaction_of(header.producer_id);
+    }
     let is_unchecked = || {
         state.is_none_or(|it| {
             it.first_offset.is_none() && partition.log.appender().is_unchecked(batch)
         })
     };
     match state {
-        _ if matches!(validated.ticket, Ticket::Added(_))
-            && header.base_sequence != 0
+        _ if matches!(
+            validated.ticket,
+            Ticket::Added(_) | Ticket::AddedAfterCommit(_)
+        ) && header.base_sequence != 0
             && is_unchecked() =>
         {
             let gap = Gap {

@@ -106,7 +106,7 @@ impl<I: Io> Transactions<'_, I> {
     }
 
     /// Returns the offset behind the marker. Like a batch with `acks=all`, it needs `min.insync.replicas`.
-    fn append_marker(&self, marker: Marker) -> Result<Offset, Verdict<TailBuffer>> {
+    pub(crate) fn append_marker(&self, marker: Marker) -> Result<Offset, Verdict<TailBuffer>> {
         if !self.leadership.has_enough_in_sync() {
             return Err(Verdict::Refuse(ErrorCode::NotEnoughReplicas));
         }

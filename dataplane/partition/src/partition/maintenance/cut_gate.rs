@@ -33,7 +33,7 @@ impl CutGate {
         self.closed_until.get().is_some()
     }
 
-    pub(crate) async fn pass<I: Io>(&self, io: &I) {
+    pub async fn pass<I: Io>(&self, io: &I) {
         while let Some(deadline) = self.closed_until.get() {
             if io.now() >= deadline {
                 return self.closed_until.set(None);
