@@ -25,6 +25,7 @@ use crate::task::select;
 use control_api::codec;
 
 const METADATA_WAIT_MS_MAX: u64 = 5_000;
+const CLOCK_POLL_MS: u64 = 100;
 const RESPONSE_MS_MAX: u64 = 3_000;
 
 pub(super) struct Cut {
@@ -80,19 +81,25 @@ pub(super) async fn announce<I: Io>(
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// The recovery point must not be later than the cut, also where the host's clock is slightly
-/// ahead. Nor should it precede the previous one because another broker has measured that.
-fn time_of_cut(clock: ClockReading, previous_ms: i64) -> i64 {
-    // Just after its start, a broker cannot tell whether its clock is right.
-    if clock.earliest_ms == 0 && previous_ms > 0 {
-        return previous_ms.min(clock.wall_ms);
-    }
-    let earliest_ms = clock.earliest_ms.max(clock.wall_ms - SKEW_MS_MAX);
-    let is_plausible = (earliest_ms..earliest_ms + SKEW_MS_MAX).contains(&previous_ms);
-    if is_plausible {
-        previous_ms
-    } else {
-        earliest_ms
+/// The recovery point must not be later than the cut, so it is the earliest that the time can be.
+/// While that is uncertain or unknown, it stays at the previous cut's, unless clocks went back.
+fn time_of_cut(clock: ClockReading, previous_ms: i64) -> Option<i64> {
+    let previous_ms = Some(previous_ms).filter(|it| *it < clock.wall_ms + SKEW_MS_MAX);
+    Some(clock.earliest_ms.max(previous_ms.unwrap_or(0))).filter(|it| *it > 0)
+}
+
+/// A broker learns the cluster's time soon after its start.
+async fn await_time_of_cut<I: Io>(io: &I, previous_ms: i64) -> Result<i64> {
+    let deadline = io.now().after_ms(METADATA_WAIT_MS_MAX);
+    loop {
+        if let Some(time_ms) = time_of_cut(io.clock(), previous_ms) {
+            return Ok(time_ms);
+        }
+        ensure!(
+            io.now() < deadline,
+            "too few servers have reported their clocks"
+        );
+        io.sleep_until(io.now().after_ms(CLOCK_POLL_MS)).await;
     }
 }
 
@@ -106,7 +113,7 @@ pub(super) async fn take<I: Io>(
     let token = context.io.random_u64();
     // Without the controllers, no consumer should wait.
     context.peers.call_controller(MetadataIndex).await?;
-    let taken_ms = time_of_cut(context.io.clock(), previous_ms);
+    let taken_ms = await_time_of_cut(&context.io, previous_ms).await?;
     // Each gate stays closed for longer than this, because it closes later.
     let deadline = context.io.now().after_ms(hold_ms);
     let ask_all = async |request: BackupRequest, deadline| {
@@ -195,7 +202,22 @@ mod tests {
             earliest_ms: 0,
             ..ClockReading::exact(900_000)
         };
-        assert_eq!(time_of_cut(unknown, 300_000), 300_000);
-        assert_eq!(time_of_cut(ClockReading::exact(900_000), 300_000), 900_000);
+        assert_eq!(time_of_cut(unknown, 0), None);
+        assert_eq!(time_of_cut(unknown, 300_000), Some(300_000));
+        assert_eq!(
+            time_of_cut(ClockReading::exact(900_000), 300_000),
+            Some(900_000)
+        );
+    }
+
+    #[test]
+    fn a_host_clock_that_may_be_ahead_does_not_advance_the_recovery_point() {
+        let uncertain = ClockReading {
+            earliest_ms: 400_000,
+            ..ClockReading::exact(900_000)
+        };
+        assert_eq!(time_of_cut(uncertain, 300_000), Some(400_000));
+        assert_eq!(time_of_cut(uncertain, 500_000), Some(500_000));
+        assert_eq!(time_of_cut(uncertain, 990_000), Some(400_000));
     }
 }
