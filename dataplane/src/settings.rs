@@ -11,6 +11,15 @@ const SPARE_SEGMENT_MIB_MAX: u64 = SPARE_BYTES_MAX >> 20;
 // A doc comment here would become the help text of the command.
 #[derive(Args, Debug, Clone)]
 pub struct ShardSettings {
+    /// Keep the partitions on as few shards as the load needs, but at least this many [default: all shards]
+    #[arg(
+        long,
+        global = true,
+        env = "MILLRACE_ACTIVE_SHARDS_MIN",
+        value_name = "N"
+    )]
+    #[arg(value_parser = parse::number(1..=usize::MAX))]
+    pub active_shards_min: Option<usize>,
     /// Number of preallocated segment files to keep ready, over all shards
     #[arg(long, global = true, env = "MILLRACE_SPARE_SEGMENTS", value_name = "N")]
     #[arg(value_parser = parse::number(0..=usize::MAX), default_value = "0")]

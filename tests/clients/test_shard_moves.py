@@ -11,7 +11,7 @@ from test_crash import PARTITIONS, Load, check_acknowledged_are_there, check_eac
 
 KILLS = int(os.environ.get("MILLRACE_KILLS", "1"))
 BETWEEN_MOVES_SECONDS = 0.25
-MOVED = "moved a partition to another shard"
+MOVED = "moved partitions to other shards"
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -3,10 +3,14 @@
 import contextlib
 import itertools
 import os
+import random
+import re
 import signal
+import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import records
@@ -49,8 +53,9 @@ class Rig:
         setting = ["config", "--set", "log.scrub.bytes.per.second=0", "--bootstrap", self.cluster.bootstrap]
         self.cluster.execute("", "cluster", *setting).check_returncode()
 
-    def start_broker(self, number: int) -> None:
-        self.cluster.spawn("broker", number, shards=self.shards, pin="off")
+    def start_broker(self, number: int, **flags: int) -> None:
+        options: dict[str, Any] = {"shards": self.shards, "pin": "off", **flags}
+        self.cluster.spawn("broker", number, **options)
         self.cluster.wait_ready("broker", number)
 
     def client(self) -> Client:
@@ -100,15 +105,18 @@ def produce(client: Client, topic: str, partitions: range, batch: bytes, request
     return requests * len(partitions) * len(batch)
 
 
-def transactions(client: Client, name: str, topic: str, offsets: list[Any]) -> Callable[[], None]:
-    """Each call commits one, with the requests of a client before KIP-890."""
-
+def init_producer(client: Client, name: str) -> dict[str, int]:
     def initialized() -> Any:
         response = client.call("InitProducerId", 1, transactional_id=name, transaction_timeout_ms=60_000)
         return not response["error_code"] and response
 
     response = wait_until(initialized, "the transaction coordinator")
-    producer = {"producer_id": response["producer_id"], "producer_epoch": response["producer_epoch"]}
+    return {"producer_id": response["producer_id"], "producer_epoch": response["producer_epoch"]}
+
+
+def transactions(client: Client, name: str, topic: str, offsets: list[Any]) -> Callable[[], None]:
+    """Each call commits one, with the requests of a client before KIP-890."""
+    producer = init_producer(client, name)
     sequences = itertools.count()
 
     def commit() -> None:
@@ -125,6 +133,23 @@ def transactions(client: Client, name: str, topic: str, offsets: list[Any]) -> C
     return commit
 
 
+def bumping_transactions(client: Client, name: str, topic: str, offsets: list[Any]) -> Callable[[], None]:
+    """As `transactions`, with the requests of KIP-890."""
+    producer = init_producer(client, name)
+
+    def commit() -> None:
+        batch = batch_of(1, attributes=TRANSACTIONAL, base_sequence=0, **producer)
+        data = [{"name": topic, "partition_data": [{"index": 0, "records": batch}]}]
+        check(client.call("Produce", 12, transactional_id=name, acks=-1, timeout_ms=30_000, topic_data=data))
+        if offsets:
+            check(client.call("TxnOffsetCommit", 5, transactional_id=name, group_id=name, topics=offsets, **producer))
+        response = client.call("EndTxn", 5, transactional_id=name, committed=True, **producer)
+        check(response)
+        producer.update({key: response[key] for key in producer})
+
+    return commit
+
+
 def acknowledgements(rig: Rig) -> Iterator[Count]:
     repeats = 25
     with rig.client() as client:
@@ -137,13 +162,16 @@ def acknowledgements(rig: Rig) -> Iterator[Count]:
         operations: list[tuple[str, Callable[[], object], float]] = [
             ("a batch of 1 kB", lambda: produce(client, "acks", range(1), batch_of(1)), 1.2),
             ("a batch of 64 kB", lambda: produce(client, "acks", range(1), batch_of(64)), 1.2),
-            ("a transaction", transactions(client, "plain", "acks", []), 3.5),
-            ("a transaction with offsets", transactions(client, "streams", "acks", offsets), 4.5),
+            ("a transaction", bumping_transactions(client, "new", "acks", []), 2.5),
+            ("a transaction with offsets", bumping_transactions(client, "new-streams", "acks", offsets), 4.5),
+            ("an old client's transaction", transactions(client, "plain", "acks", []), 3.5),
+            ("an old client's transaction with offsets", transactions(client, "streams", "acks", offsets), 4.5),
             ("an offset commit", commit_offset, 1.2),
         ]
         for name, operation, limit in operations:
             for _ in range(200):
                 operation()
+            wait_until_idle(rig)
             with rig.counting(latency_ms=20) as use:
                 for _ in range(repeats):
                     operation()
@@ -238,3 +266,85 @@ def copies(rig: Rig) -> Iterator[Count]:
         wait_until(lambda it=broker: cluster.metric("millrace_log_appended_bytes_total", it) >= produced, "the metrics")
         copied = cluster.metric("millrace_log_copied_bytes_total", broker)
         yield Count(f"Bytes copied per byte of 1 MB batches, {role}", copied / produced, 0.1)
+
+
+def shard_wakeups(pid: int) -> int:
+    threads = [(task / "status").read_text() for task in Path(f"/proc/{pid}/task").iterdir()]
+    matches = [re.match(r"Name:\s+\S*shard.*\nvoluntary_ctxt_switches:\s+(\d+)", it, re.DOTALL) for it in threads]
+    return sum(int(match[1]) for match in matches if match)
+
+
+def open_connections(ports: range) -> int:
+    """The established IPv4 connections to these ports."""
+    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+    return sum(state == "01" and int(remote.split(":")[1], 16) in ports for _, _, remote, state, *_ in rows)
+
+
+def keyed_sends(rig: Rig) -> Iterator[Count]:
+    """Each send has 48 batches of 1 kB for random ones of 288 partitions, and finds the brokers idle."""
+    cluster = rig.cluster
+    brokers = range(1, cluster.brokers + 1)
+    partitions = range(288)
+    batch = batch_of(1)
+    choice = random.Random(1)
+    assignments = [{"partition_index": it, "broker_ids": [1 + (it + rank) % len(brokers) for rank in brokers]} for it in partitions]
+    leaders = [1 + (it + 1) % len(brokers) for it in partitions]
+
+    def send(clients: dict[int, Client], indexes: Iterable[int]) -> None:
+        data: dict[int, list[Any]] = {number: [] for number in brokers}
+        for index in indexes:
+            data[leaders[index]].append({"index": index, "records": batch})
+        topics = {number: [{"name": "keyed", "partition_data": data[number]}] for number in brokers}
+        pending = {it: clients[it].send("Produce", 9, acks=-1, timeout_ms=30_000, topic_data=topics[it]) for it in brokers}
+        for number, correlation in pending.items():
+            check(clients[number].receive("Produce", 9, correlation))
+        time.sleep(0.005)
+
+    def writes() -> float:
+        # Shards publish their metrics once a second.
+        time.sleep(1.2)
+        return sum(cluster.metric(f"millrace_{kind}_writes_total", it) for kind in ("journal", "segment") for it in brokers)
+
+    def wakeups() -> int:
+        return sum(shard_wakeups(cluster.pid("broker", it)) for it in brokers)
+
+    def is_balanced() -> bool:
+        with rig.client() as client:
+            found = client.call("Metadata", 9, topics=[{"name": "keyed"}])["topics"][0]["partitions"]
+            client.call("ElectLeaders", 2, election_type=0, topic_partitions=None, timeout_ms=30_000)
+        return len(found) == len(partitions) and all(
+            it["leader_id"] == leaders[it["partition_index"]] and len(it["isr_nodes"]) == len(brokers) for it in found
+        )
+
+    def measure(**flags: int) -> tuple[float, int]:
+        """Returns the writes and wakeups of 200 sends. With flags, the brokers first restart without the topic."""
+        if flags:
+            with rig.client() as client:
+                check(client.call("DeleteTopics", 5, topic_names=["keyed"], timeout_ms=30_000))
+            wait_until(lambda: not any(cluster.data.glob("broker-*/topics/keyed-*")), "the topic to be deleted")
+            for number in brokers:
+                cluster.kill("broker", number, signal.SIGTERM)
+                rig.start_broker(number, **flags)
+        with rig.client() as client:
+            topic = {"name": "keyed", "num_partitions": -1, "replication_factor": -1, "assignments": assignments}
+            check(client.call("CreateTopics", 7, topics=[topic], timeout_ms=30_000))
+        wait_until(is_balanced, "the preferred leaders", every=1)
+        time.sleep(2)
+        with contextlib.ExitStack() as stack:
+            clients = {it: stack.enter_context(Client(cluster.port + it - 1)) for it in brokers}
+            for _ in range(20):
+                send(clients, partitions)
+            writes_before = writes()
+            wakeups_before = wakeups()
+            for _ in range(200):
+                send(clients, choice.sample(partitions, 48))
+            woken = wakeups() - wakeups_before
+            return writes() - writes_before, woken
+
+    measure()
+    streams = open_connections(range(cluster.port, cluster.port + len(brokers)))
+    yield Count(f"Replication streams with {rig.shards} active shards", streams, len(brokers) * (len(brokers) - 1) * rig.shards)
+    with_one = measure(shards=1)
+    on_demand = measure(active_shards_min=1)
+    for name, many, one in zip(("Writes", "Wakeups"), on_demand, with_one, strict=True):
+        yield Count(f"{name} of a keyed send, {rig.shards} shards on demand against one", many / one, 2)

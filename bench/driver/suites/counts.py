@@ -28,6 +28,7 @@ LOADS: dict[str, tuple[Callable[[Rig], Iterator[Count]], int, int]] = {
     "full-device": (counted_loads.full_device, 1, 1),
     "backlog": (counted_loads.backlog, 1, 4),
     "copies": (counted_loads.copies, 3, 1),
+    "keyed-sends": (counted_loads.keyed_sends, 3, 16),
 }
 
 

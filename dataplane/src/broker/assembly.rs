@@ -141,10 +141,16 @@ impl<I: Io> Assembly<I> {
         let (lease, endpoints) = (Lease::default(), shape.security.endpoints());
         let refuses_acls = shape.security.refuses_acls();
         let opening = Arc::new(AtomicUsize::new(0));
+        let placement = Placement::new(shape.shards, shape.settings.active_shards_min);
+        let has_replicas = (stored.topics.values().flat_map(|it| &it.partitions))
+            .any(|it| it.replicas.contains(&shape.broker));
+        if has_replicas {
+            placement.activate_all();
+        }
         let common = Common {
             loads: (0..shape.shards).map(|_| AtomicUsize::new(0)).collect(),
             reached: (0..shape.shards).map(|_| AtomicU64::new(0)).collect(),
-            placement: Placement::new(shape.shards),
+            placement,
             budgets: BrokerBudgets::new(&shape.budgets, shape.shards),
             shape: Arc::new(shape),
             peers: peers.clone(),

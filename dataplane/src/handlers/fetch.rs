@@ -156,7 +156,7 @@ async fn fetch<I: Io>(
         let generation = gate.generation();
         reading.read_due(slots, left, &mut visits).await;
         // An error may be due to a partition that was between two shards.
-        let is_moving = (gate.moving()).is_some_and(|key| has_failed(shard, slots, &visits, key));
+        let is_moving = gate.is_closed() && has_moving_failed(shard, slots, &visits);
         if (is_moving || gate.generation() != generation)
             && read_again(slots, &visits, |outcome| outcome.error != ErrorCode::None)
         {
@@ -194,19 +194,19 @@ fn bytes_of(visits: &[Visit]) -> usize {
     visits.iter().map(|(_, outcome)| outcome.bytes()).sum()
 }
 
-/// Whether the read of this partition has ended with an error.
-fn has_failed<I: Io>(shard: &Shard<I>, slots: &Slots, visits: &[Visit], key: PartitionKey) -> bool {
-    let is_of_topic = |number| match slots.topic(number) {
-        FetchTopicName::Name(name) => {
-            (shard.partitions.topic_named(name)).is_some_and(|route| route.id == key.topic)
-        }
-        FetchTopicName::Id(id) => id.0 == key.topic.0,
+/// Whether the read of a partition that is moving has ended with an error.
+fn has_moving_failed<I: Io>(shard: &Shard<I>, slots: &Slots, visits: &[Visit]) -> bool {
+    let partitions = &shard.partitions;
+    let topic_id = |number| match slots.topic(number) {
+        FetchTopicName::Name(name) => partitions.topic_named(name).map(|route| route.id),
+        FetchTopicName::Id(id) => Some(control_api::ids::TopicId(id.0)),
     };
-    visits.iter().any(|(number, outcome)| {
+    let mut failed = visits.iter().filter(|(_, it)| it.error != ErrorCode::None);
+    failed.any(|(number, _)| {
         let slot = slots.get(*number);
-        outcome.error != ErrorCode::None
-            && slot.partition == key.partition
-            && is_of_topic(slot.topic)
+        let partition = slot.partition;
+        let key = topic_id(slot.topic).map(|topic| PartitionKey { topic, partition });
+        key.is_some_and(|key| partitions.move_gate.is_closed_for(key))
     })
 }
 

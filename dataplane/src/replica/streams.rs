@@ -1,8 +1,8 @@
 //! The streams of one shard to the followers of the partitions that it leads, and the in-sync sets that it proposes.
 //!
 //! A partition's follower is on one shard of its broker, which says how many it has when it is first connected to. So there is a stream to
-//! each shard of each broker that has such a follower; each connects anew whenever it breaks. A partition is first opened on the shard that
-//! `shard_of` names, and the follower redirects it if another one holds it.
+//! each shard of each broker that has such a follower; each connects anew whenever it breaks. A partition is first opened on the shard with
+//! the leader's own number, and the follower redirects it if another one holds it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ use crate::log::Offset;
 use crate::partition::Partition;
 use crate::partition::leader::watermark::{Follower, Watermark};
 use crate::partition::maintenance::worklist::Task;
-use crate::partition::placement::routes::{PartitionKey, shard_of};
+use crate::partition::placement::routes::{PartitionKey, ShardId};
 use crate::shard::Shard;
 use crate::shard::reconcile::configs_of_broker;
 use crate::task::event::Event;
@@ -67,6 +67,7 @@ struct Streams<I: Io> {
 /// Another broker, and a sender to each of its shards.
 struct Broker<I: Io> {
     id: BrokerId,
+    leader_shard: ShardId,
     /// The process that answered last.
     incarnation: Cell<Option<Incarnation>>,
     /// The same for each of its shards. A stream forgets what an earlier process stored only when it connects again.
@@ -193,6 +194,7 @@ impl<I: Io> Streams<I> {
         let new = || {
             Rc::new(Broker {
                 id,
+                leader_shard: self.shard.id,
                 incarnation: Cell::new(None),
                 answered: RefCell::default(),
                 shards: Cell::new(1),
@@ -525,7 +527,7 @@ impl<I: Io> Broker<I> {
 
     /// The shard that holds the partition, as far as this leader knows.
     fn shard_of(&self, key: PartitionKey) -> usize {
-        let default = || shard_of(key.topic, key.partition as u32, self.shards.get() as usize).0;
+        let default = || self.leader_shard.0 % self.shards.get() as usize;
         let redirected = self.redirected.borrow().get(&key).copied();
         redirected.unwrap_or_else(default)
     }

@@ -36,8 +36,8 @@ use crate::shard::final_logs::FinalLogs;
 use crate::shard::mesh::Receiver;
 use crate::shard::message::{ControlMessage, Message};
 use crate::shard::{
-    Shard, ShardParts, health, load_report, moves, reconcile, report, serve, slots, unflushed,
-    watermarks,
+    Shard, ShardParts, active_shards, balancing, health, load_report, moves, reconcile, report,
+    serve, slots, unflushed, watermarks,
 };
 use crate::share::Shares;
 use crate::tiering;
@@ -111,6 +111,8 @@ impl<I: Io> Server<I> {
         shard.io.spawn(log_ends::report(shard.clone()));
         shard.io.spawn(load_report::run(shard.clone()));
         shard.io.spawn(moves::run(shard.clone()));
+        shard.io.spawn(balancing::run(shard.clone()));
+        shard.io.spawn(active_shards::run(shard.clone()));
         shard.io.spawn(tiering::run(shard.clone()));
         // Both mostly wait for new metadata, so one wake-up serves them.
         let copies = futures::future::join(

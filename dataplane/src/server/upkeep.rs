@@ -8,7 +8,7 @@ use crate::partition::{Partition, PartitionIdentity};
 use crate::server::clients::Clients;
 use crate::server::retention_checks::RetentionChecks;
 use crate::shard::cleaner::Cleaner;
-use crate::shard::{Shard, moves, standing};
+use crate::shard::{Shard, balancing, standing};
 use control_api::failures::FailureKind;
 use dataplane_base::io::pressure;
 use futures::future::join;
@@ -43,7 +43,7 @@ pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {
         }
         let mut totals = Totals::default();
         let visit = |key, partition: Rc<Partition<I>>| {
-            moves::measure(shard, key, &partition);
+            balancing::measure(shard, key, &partition);
             partition.publish_metrics();
             partition.log().producer_table().trim_producers();
             totals.add(shard, &partition);

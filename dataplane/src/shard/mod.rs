@@ -3,7 +3,9 @@
 //! A shard is one thread, one ring and the partitions that it owns; nothing of it is shared with other threads but through the mesh and the
 //! placement table. What runs on it is above: `server` takes its messages and serves its clients.
 
+pub mod active_shards;
 pub(crate) mod backup_port;
+pub(crate) mod balancing;
 pub(crate) mod batches;
 pub(crate) mod broker_calls;
 pub(crate) mod cleaner;

@@ -6,14 +6,15 @@ use std::sync::{Mutex, PoisonError};
 use futures::SinkExt;
 use futures::channel::{mpsc, oneshot};
 
+use crate::io::Instant;
+use crate::partition::placement::move_gate::MoveGroup;
 use crate::partition::placement::routes::{PartitionKey, ShardId};
 use crate::partition::placement::shard_move::SavedState;
 
 const UNKNOWN_LOAD: u64 = u64::MAX;
 
-/// From the shard that gives a partition away.
+/// From the shard that gives partitions away.
 pub(super) struct MoveRequest {
-    pub(super) key: PartitionKey,
     pub(super) from: ShardId,
     pub(super) step: Step,
     pub(super) reply: oneshot::Sender<MoveReply>,
@@ -21,11 +22,24 @@ pub(super) struct MoveRequest {
 
 pub(super) enum Step {
     /// Hold new batches back. The reply follows all earlier ones.
-    Pause,
+    Pause(MoveGroup),
     /// Become the owner, and begin to open the log.
-    Adopt(Box<SavedState>),
-    /// Route to the current owner, and let requests through. The owner first waits for its log.
-    Resume,
+    Adopt(Adoption),
+    /// List the adopted replicas for the checkpoint, and wait for the logs that are being opened.
+    AwaitLogs(MoveGroup),
+    /// Route to the current owners, and let requests through.
+    Resume(MoveGroup),
+}
+
+pub(super) struct Adoption {
+    pub(super) key: PartitionKey,
+    pub(super) state: Box<SavedState>,
+    /// The number of active shards that the move was planned for.
+    pub(super) active: usize,
+    /// A target beyond its budget still adopts from a source with more partitions than it has.
+    pub(super) source_count: usize,
+    /// The target waits for the source's metadata until then.
+    pub(super) deadline: Instant,
 }
 
 pub(super) enum MoveReply {
@@ -78,29 +92,20 @@ impl MoveState {
         self.shards[shard.0].load.store(load, Ordering::Relaxed);
     }
 
-    /// `None` unless every shard has measured its load since the last move.
-    pub(super) fn loads(&self) -> Option<Vec<u64>> {
-        let loads = self.shards.iter().map(|it| it.load.load(Ordering::Relaxed));
+    /// `None` unless every active shard has measured its load since the last move.
+    pub(super) fn loads(&self, active: usize) -> Option<Vec<u64>> {
+        let loads = self.shards[..active]
+            .iter()
+            .map(|it| it.load.load(Ordering::Relaxed));
         loads.map(|it| (it != UNKNOWN_LOAD).then_some(it)).collect()
     }
 }
 
 impl MoveLock<'_> {
     /// A shard whose thread has ended refuses.
-    pub(super) async fn ask(
-        &self,
-        from: ShardId,
-        to: ShardId,
-        key: PartitionKey,
-        step: Step,
-    ) -> MoveReply {
+    pub(super) async fn ask(&self, from: ShardId, to: ShardId, step: Step) -> MoveReply {
         let (reply, response) = oneshot::channel();
-        let request = MoveRequest {
-            key,
-            from,
-            step,
-            reply,
-        };
+        let request = MoveRequest { from, step, reply };
         let _has_ended = self.0.shards[to.0].sender.clone().feed(request).await;
         response.await.unwrap_or(MoveReply::Refused(None))
     }

@@ -1,29 +1,31 @@
 //! Moves partitions between the shards of a broker (`docs/internals/shards.md`).
 //!
 //! ```text
-//! all shards   Pause ------------------------------------------------> Resume
+//! all shards   Pause ----------------------------------------------------------> Resume
 //! source             drain --> retire --> close --+
-//! target                                          +--> Adopt --> open
+//! target                                          +--> Adopt --> open, AwaitLogs
 //! ```
-//! Until the source retires the partition, cancelling changes nothing. After that, the source
-//! reopens the log itself if the target does not adopt it.
+//! The partitions of a group pause and resume together, and each moves or stays by itself. Until
+//! the source retires a partition, cancelling changes nothing. After that, the source reopens the
+//! log itself if the target does not adopt it.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
-use config_tables::topic_config::{OFFSETS_TOPIC, SHARD_BALANCING_ENABLE, broker_value};
+use config_tables::topic_config::OFFSETS_TOPIC;
 use futures::StreamExt;
 use futures::future::join_all;
 
 use super::held::Held;
-use super::move_state::{MoveLock, MoveReply, MoveRequest, Step};
+use super::move_state::{Adoption, MoveLock, MoveReply, MoveRequest, Step};
 use super::question::Question;
-use super::reconcile::configs_of_broker;
 use super::slots::renew_slot;
 use super::{Shard, lifecycle, watermarks};
 use crate::io::{Instant, Io};
+use crate::partition::placement::move_gate::MoveGroup;
 use crate::partition::placement::routes::{PartitionKey, ShardId};
-use crate::partition::placement::shard_balance::{PlannedMove, WINDOW_MS};
+use crate::partition::placement::shard_balance::PlannedMove;
 use crate::partition::placement::shard_move::{self, SavedState};
 use crate::partition::{EpochQuery, Partition};
 use crate::task::lasting::lasting;
@@ -36,10 +38,6 @@ const CLOSE_MS_MAX: u64 = 2_000;
 /// After this long, waiting requests get a retriable error.
 const PAUSE_MS_MAX: u64 = 5_000;
 const POLL_MS: u64 = 1;
-const BETWEEN_MOVES_MS: u64 = 250;
-/// The balancer chooses a partition at most once in this time.
-const STAY_MS: u64 = 300_000;
-const BACKOFF_MS: u64 = 60_000;
 
 #[derive(Debug, thiserror::Error)]
 enum Cancelled {
@@ -55,78 +53,31 @@ enum Cancelled {
     Refused,
 }
 
-/// Serves the moves of all shards, and starts this shard's own.
+/// Serves the moves of all shards.
 pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
-    if shard.peers.count() == 1 {
-        return;
-    }
-    shard.io.spawn(balance(shard.clone()));
     let mut inbox = shard.placement.moves.take_inbox(shard.id);
-    while let Some(request) = inbox.next().await {
-        let MoveRequest { key, from, .. } = request;
-        let reply = match request.step {
-            Step::Pause => pause(&shard, key).await,
-            Step::Adopt(state) => adopt(&shard, key, from, state).await,
-            Step::Resume => resume(&shard, key).await,
+    while let Some(MoveRequest { from, step, reply }) = inbox.next().await {
+        let result = match step {
+            Step::Pause(group) => pause(&shard, group).await,
+            Step::Adopt(adoption) => adopt(&shard, from, adoption).await,
+            Step::AwaitLogs(group) => await_logs(&shard, &group).await,
+            Step::Resume(group) => resume(&shard, &group),
         };
-        let _has_given_up = request.reply.send(reply);
-    }
-}
-
-/// Counts the partition's work since its last visit.
-pub(crate) fn measure<I: Io>(shard: &Shard<I>, key: PartitionKey, partition: &Partition<I>) {
-    if shard.peers.count() > 1 {
-        let load = shard_move::take_load(partition);
-        shard.load_history.borrow_mut().add(key, load);
+        let _has_given_up = reply.send(result);
     }
 }
 
 /// Moves a partition of this shard whatever its load, and returns whether it did.
 pub async fn move_now<I: Io>(shard: &Rc<Shard<I>>, key: PartitionKey, to: ShardId) -> bool {
-    match shard.placement.moves.try_lock() {
-        Some(lock) => move_and_report(shard, &lock, PlannedMove { key, to }).await,
-        None => false,
-    }
-}
-
-async fn balance<I: Io>(shard: Rc<Shard<I>>) {
-    let io = &shard.io;
-    let state = &shard.placement.moves;
-    let mut window_start = io.now();
-    let mut next_round = io.now();
-    while !shard.stopping.get() {
-        io.sleep_until(io.now().after_ms(WINDOW_MS)).await;
-        let now = io.now();
-        let length_ms = now.nanos_since(window_start) / 1_000_000;
-        window_start = now;
-        shard.load_history.borrow_mut().end_window(length_ms);
-        state.publish_load(shard.id, shard.load_history.borrow().peak());
-        let moves = plan(&shard, now);
-        if moves.is_empty() || now < next_round {
-            continue;
-        }
-        let Some(lock) = state.try_lock() else {
-            continue;
-        };
-        for planned in moves {
-            if !move_and_report(&shard, &lock, planned).await {
-                next_round = io.now().after_ms(BACKOFF_MS);
-                break;
-            }
-            io.sleep_until(io.now().after_ms(BETWEEN_MOVES_MS)).await;
-        }
-        window_start = io.now();
-    }
-}
-
-fn plan<I: Io>(shard: &Shard<I>, now: Instant) -> Vec<PlannedMove> {
-    let configs = configs_of_broker(&shard.image(), shard.broker);
-    let is_enabled = !broker_value(&configs, SHARD_BALANCING_ENABLE).eq_ignore_ascii_case("false");
-    let Some(loads) = shard.placement.moves.loads().filter(|_| is_enabled) else {
-        return Vec::new();
+    let Some(lock) = shard.placement.moves.try_lock() else {
+        return false;
     };
-    let may_move = |key| movable(shard, key).is_ok_and(|it| it.mobility().stays_until.get() <= now);
-    shard.load_history.borrow().plan(shard.id, loads, may_move)
+    let active = shard.placement.active();
+    move_group(shard, &lock, &[PlannedMove { key, to }], active).await == 1
+}
+
+pub(super) fn is_movable<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool {
+    movable(shard, key).is_ok()
 }
 
 /// Whether the shard is in service and has no problem, so that it may take part in a move.
@@ -163,59 +114,81 @@ fn movable<I: Io>(shard: &Shard<I>, key: PartitionKey) -> Result<Rc<Partition<I>
     partition.ok_or(Cancelled::NotMovable)
 }
 
-async fn move_and_report<I: Io>(
+/// Moves partitions that were planned for `active` shards, and returns how many have moved.
+pub(super) async fn move_group<I: Io>(
     shard: &Rc<Shard<I>>,
     lock: &MoveLock<'_>,
-    planned: PlannedMove,
-) -> bool {
-    assert_ne!(planned.to, shard.id);
-    let PlannedMove { key, to } = planned;
-    let Ok(partition) = movable(shard, key) else {
-        return false;
-    };
+    planned: &[PlannedMove],
+    active: usize,
+) -> usize {
+    assert!(planned.iter().all(|it| it.to != shard.id));
     let io = &shard.io;
-    let identity = partition.identity().clone();
-    (partition.mobility().stays_until).set(io.now().after_ms(STAY_MS));
-    // This shortens the pause. A failure shows again when the log is drained or closed.
-    let _ = partition.log().checkpoints().checkpoint().await;
-    drop(partition);
+    let prepare = async |planned: &PlannedMove| {
+        let partition = movable(shard, planned.key).ok()?;
+        // This shortens the pause. A failure shows again when the log is drained or closed.
+        let _ = partition.log().checkpoints().checkpoint().await;
+        Some((*planned, partition.identity().clone()))
+    };
+    let prepared = join_all(planned.iter().map(prepare)).await;
+    let (planned, identities): (Vec<_>, Vec<_>) = prepared.into_iter().flatten().unzip();
+    if planned.is_empty() {
+        return 0;
+    }
 
+    let group = MoveGroup::new(planned.iter().map(|it| it.key).collect());
     let paused_at = io.now();
-    let result = transfer(shard, lock, planned).await;
-    let owner = if result.is_ok() { to } else { shard.id };
-    lock.ask(shard.id, owner, key, Step::Resume).await;
-    let others = all_shards(shard).filter(|it| *it != owner);
-    join_all(others.map(|other| lock.ask(shard.id, other, key, Step::Resume))).await;
+    let deadline = paused_at.after_ms(DRAIN_MS_MAX);
+    let pausing = select::until(io, deadline, pause_all(shard, lock, &group));
+    let is_paused = pausing.await == Some(true);
+    let transfers = planned.iter().map(async |planned| {
+        if !is_paused {
+            return Err(Cancelled::Refused);
+        }
+        transfer(shard, lock, *planned, active, deadline).await
+    });
+    let results = join_all(transfers).await;
+    let adopted =
+        (planned.iter().zip(&results)).filter_map(|(it, result)| result.is_ok().then_some(it));
+    let targets = BTreeSet::from_iter(adopted.clone().map(|it| it.to));
+    let ask = |to, step| lock.ask(shard.id, to, step);
+    join_all((targets.into_iter()).map(|to| ask(to, Step::AwaitLogs(group.clone())))).await;
+    adopted.for_each(|it| lifecycle::forget_moved(shard, it.key));
+    ask(shard.id, Step::AwaitLogs(group.clone())).await;
+    join_all(all_shards(shard).map(|to| ask(to, Step::Resume(group.clone())))).await;
 
     let pause_ms = io.now().nanos_since(paused_at) / 1_000_000;
     let from = shard.id.0;
-    let outcome = match &result {
-        Ok(()) => {
-            tracing::info!(partition = %identity, from, to = to.0, pause_ms, "moved a partition to another shard");
-            "moved"
-        }
-        Err(reason) => {
-            tracing::info!(partition = %identity, from, to = to.0, pause_ms, %reason, "cancelled a move to another shard");
-            "cancelled"
-        }
-    };
-    let moves = &shard.metrics.families.replicas.shard_moves;
-    moves.with_label_values(&[outcome]).inc();
-    result.is_ok()
+    let outcomes = || identities.iter().zip(&results);
+    let moved = results.iter().filter(|it| it.is_ok()).count();
+    let cancelled = results.len() - moved;
+    if let Some((first, _)) = outcomes().find(|(_, result)| result.is_ok()) {
+        tracing::info!(count = moved, %first, from, pause_ms, "moved partitions to other shards");
+    }
+    if let Some((first, Err(reason))) = outcomes().find(|(_, result)| result.is_err()) {
+        tracing::info!(count = cancelled, %first, from, pause_ms, %reason, "cancelled moves to other shards");
+    }
+    let counters = &shard.metrics.families.replicas.shard_moves;
+    for (outcome, count) in [("moved", moved), ("cancelled", cancelled)] {
+        counters.with_label_values(&[outcome]).inc_by(count as u64);
+    }
+    moved
 }
 
 fn all_shards<I: Io>(shard: &Shard<I>) -> impl Iterator<Item = ShardId> + use<I> {
     (0..shard.peers.count()).map(ShardId)
 }
 
+/// Gives a paused partition to its target, if it is drained by the deadline. The source then still
+/// has to forget it.
 async fn transfer<I: Io>(
     shard: &Rc<Shard<I>>,
     lock: &MoveLock<'_>,
     PlannedMove { key, to }: PlannedMove,
+    active: usize,
+    deadline: Instant,
 ) -> Result<(), Cancelled> {
     let io = &shard.io;
-    let deadline = io.now().after_ms(DRAIN_MS_MAX);
-    let drained = select::until(io, deadline, drain(shard, lock, key)).await;
+    let drained = select::until(io, deadline, drain(shard, key)).await;
     // If this thread was stopped meanwhile, the other shards may have opened their gates.
     let drained = drained.filter(|_| io.now() <= deadline);
     let partition = drained.ok_or(Cancelled::NotDrained)??;
@@ -236,38 +209,40 @@ async fn transfer<I: Io>(
     if io.now() > deadline.after_ms(CLOSE_MS_MAX) {
         return reopen(Some(state), Cancelled::SlowClose);
     }
-    let reply = lock.ask(shard.id, to, key, Step::Adopt(state)).await;
+    let adoption = Adoption {
+        key,
+        state,
+        active,
+        source_count: shard.held_count(),
+        deadline: io.now().after_ms(DRAIN_MS_MAX),
+    };
+    let reply = lock.ask(shard.id, to, Step::Adopt(adoption)).await;
     // A target that stops may adopt the partition without a reply.
     match reply {
         MoveReply::Refused(state) if shard.placement.get(key) == Some(shard.id) => {
             reopen(state, Cancelled::Refused)
         }
-        MoveReply::Refused(_) | MoveReply::Done => {
-            lifecycle::forget_moved(shard, key);
-            Ok(())
-        }
+        MoveReply::Refused(_) | MoveReply::Done => Ok(()),
     }
 }
 
-/// Pauses the partition on all shards, and returns it at a moment at which it can be retired.
-async fn drain<I: Io>(
-    shard: &Shard<I>,
-    lock: &MoveLock<'_>,
-    key: PartitionKey,
-) -> Result<Rc<Partition<I>>, Cancelled> {
-    let io = &shard.io;
-    let pauses = all_shards(shard).map(|other| lock.ask(shard.id, other, key, Step::Pause));
+/// Returns whether all shards have paused the group, and this one has taken their earlier batches.
+async fn pause_all<I: Io>(shard: &Shard<I>, lock: &MoveLock<'_>, group: &MoveGroup) -> bool {
+    let pauses = all_shards(shard).map(|to| lock.ask(shard.id, to, Step::Pause(group.clone())));
     let replies = join_all(pauses).await;
-    if !replies.iter().all(|it| matches!(it, MoveReply::Done)) {
-        return Err(Cancelled::Refused);
-    }
     // Any question will do: it comes after all batches in this shard's inbox.
+    let key = *group.first().expect("a group is not empty");
     let query = EpochQuery {
         current_leader_epoch: -1,
         epoch: 0,
     };
-    let barrier = (shard.peers).ask(shard.id, |call| Question::EpochEnd(call, key, query));
-    let _ = barrier.await.map_err(|_| Cancelled::NotDrained)?;
+    let barrier = || (shard.peers).ask(shard.id, |call| Question::EpochEnd(call, key, query));
+    replies.iter().all(|it| matches!(it, MoveReply::Done)) && barrier().await.is_ok()
+}
+
+/// Returns a paused partition at a moment at which it can be retired.
+async fn drain<I: Io>(shard: &Shard<I>, key: PartitionKey) -> Result<Rc<Partition<I>>, Cancelled> {
+    let io = &shard.io;
     loop {
         let partition = movable(shard, key)?;
         if shard_move::is_drained(&partition) && !shard.foreign_appends.has_queued(key) {
@@ -281,14 +256,14 @@ async fn drain<I: Io>(
     }
 }
 
-async fn pause<I: Io>(shard: &Rc<Shard<I>>, key: PartitionKey) -> MoveReply {
+async fn pause<I: Io>(shard: &Rc<Shard<I>>, group: MoveGroup) -> MoveReply {
     let io = &shard.io;
     if !is_healthy(shard) {
         return MoveReply::Refused(None);
     }
     let gate = &shard.partitions.move_gate;
-    gate.close(key);
-    if let Some(partition) = shard.open_partition(key) {
+    gate.close(group.clone());
+    for partition in group.iter().filter_map(|key| shard.open_partition(*key)) {
         partition.follower().fence_slots();
     }
     let partitions = shard.partitions.clone();
@@ -300,45 +275,56 @@ async fn pause<I: Io>(shard: &Rc<Shard<I>>, key: PartitionKey) -> MoveReply {
             partitions.move_gate.open();
         }
     });
-    match poll(io, || !shard.peers.has_unsent_appends()).await {
-        true => MoveReply::Done,
-        false => MoveReply::Refused(None),
+    let deadline = io.now().after_ms(DRAIN_MS_MAX);
+    if poll(io, deadline, || !shard.peers.has_unsent_appends()).await {
+        MoveReply::Done
+    } else {
+        MoveReply::Refused(None)
     }
 }
 
-async fn adopt<I: Io>(
-    shard: &Rc<Shard<I>>,
-    key: PartitionKey,
-    from: ShardId,
-    state: Box<SavedState>,
-) -> MoveReply {
+async fn adopt<I: Io>(shard: &Rc<Shard<I>>, from: ShardId, adoption: Adoption) -> MoveReply {
+    let Adoption {
+        key,
+        state,
+        active,
+        source_count,
+        deadline,
+    } = adoption;
     // The replica must not go back to a role that it has left.
     let applied = |id: ShardId| shard.reached[id.0].load(Ordering::Acquire);
-    let is_current = poll(&shard.io, || applied(shard.id) >= applied(from)).await;
+    let is_current = poll(&shard.io, deadline, || applied(shard.id) >= applied(from)).await;
     let route = shard.partitions.topic_with_id(key.topic).filter(|route| {
         let record = route.record.partitions.get(key.partition as usize);
         record.is_some_and(|it| it.replicas.contains(&shard.broker))
     });
-    let has_room = shard.held_count() < shard.budgets.partitions;
+    let has_room = shard.held_count() < shard.budgets.partitions.max(source_count);
     let Some(route) = route.filter(|_| is_current && has_room && is_healthy(shard)) else {
         return MoveReply::Refused(Some(state));
     };
     assert!(!shard.held.borrow().contains_key(&key), "one owner");
-    shard.placement.reassign(key, shard.id);
+    shard.placement.reassign(key, shard.id, active);
     lifecycle::expect_moved(shard, key, &state);
     let config = lifecycle::log_config(&route.config);
     lifecycle::open_moved(shard, key, route.name(), config, Some(state));
-    // The broker's checkpoint must list the replica for this shard before the source drops it.
-    watermarks::publish(shard).await;
     MoveReply::Done
 }
 
-async fn resume<I: Io>(shard: &Shard<I>, key: PartitionKey) -> MoveReply {
-    let is_open = || !matches!(shard.held.borrow().get(&key), Some(Held::Opening(_)));
+async fn await_logs<I: Io>(shard: &Shard<I>, group: &MoveGroup) -> MoveReply {
+    // The broker's checkpoint must list the replicas for this shard before the source drops them.
+    watermarks::publish(shard).await;
+    let is_opening = |key| matches!(shard.held.borrow().get(key), Some(Held::Opening(_)));
+    let are_open = || !group.iter().any(is_opening);
     let deadline = shard.io.now().after_ms(PAUSE_MS_MAX);
-    shard.metadata.wait_until(deadline, is_open).await;
-    if shard.placement.get(key) != Some(shard.id) {
-        renew_slot(shard, key);
+    shard.metadata.wait_until(deadline, are_open).await;
+    MoveReply::Done
+}
+
+fn resume<I: Io>(shard: &Shard<I>, group: &MoveGroup) -> MoveReply {
+    for &key in group.iter() {
+        if shard.placement.get(key) != Some(shard.id) {
+            renew_slot(shard, key);
+        }
     }
     shard.partitions.move_gate.open();
     shard.load_history.take();
@@ -346,9 +332,8 @@ async fn resume<I: Io>(shard: &Shard<I>, key: PartitionKey) -> MoveReply {
     MoveReply::Done
 }
 
-/// Returns whether the condition became true within [`DRAIN_MS_MAX`].
-async fn poll<I: Io>(io: &I, condition: impl Fn() -> bool) -> bool {
-    let deadline = io.now().after_ms(DRAIN_MS_MAX);
+/// Returns whether the condition became true by the deadline.
+async fn poll<I: Io>(io: &I, deadline: Instant, condition: impl Fn() -> bool) -> bool {
     while !condition() {
         if io.now() >= deadline {
             return false;

@@ -1,31 +1,44 @@
 //! Which shard holds each replica of this broker. All shards share the table, and only metadata changes and moves touch it.
 //!
-//! No function of the partition number spreads evenly for every number of brokers, because the partitions of one broker are an arithmetic
-//! progression of any stride. So each replica goes to the least loaded shard when this process first sees it, and stays there unless
-//! `moves.rs` moves it. Nothing is stored: files do not depend on the shard.
+//! A replica goes to the shard of its lane, modulo the number of active shards, when this process
+//! first sees it. It stays there unless `moves.rs` moves it. Nothing is stored: files do not depend
+//! on the shard.
 
 use super::move_state::MoveState;
+use crate::io::Instant;
+use crate::partition::placement::lanes::lanes;
 use crate::partition::placement::routes::{PartitionKey, ShardId, shard_of};
+use crate::partition::placement::shard_balance::PlannedMove;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::TopicRecord;
 use foldhash::HashMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::AssertUnwindSafe;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// Clones are handles to the same table.
 #[derive(Clone)]
 pub struct Placement {
     shards: usize,
+    active: Arc<ActiveShards>,
     table: Arc<RwLock<Table>>,
     /// A panic ends the process, so nothing sees this state after one.
     pub(super) moves: Arc<AssertUnwindSafe<MoveState>>,
 }
 
+/// The first shards, which get the partitions.
+struct ActiveShards {
+    count: AtomicUsize,
+    min: usize,
+    /// When the count last changed or was needed.
+    last_demand: AtomicU64,
+}
+
 struct Table {
     topics: HashMap<TopicId, Topic>,
-    /// Over all topics, by shard.
-    loads: Vec<Load>,
+    /// The replicas in each lane, over all topics.
+    lane_counts: Vec<usize>,
 }
 
 #[derive(Default)]
@@ -38,32 +51,59 @@ struct Topic {
 #[derive(Clone, Copy)]
 struct Replica {
     shard: ShardId,
-    /// `None` while the partition is assigned to other brokers only.
-    role: Option<Role>,
+    lane: usize,
+    /// The number of active shards that `shard` was chosen for, by the lane or by the load.
+    placed_for: usize,
 }
-
-/// By the assignment and not by the current leader, so that a failover or a restart does not skew the placement.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Role {
-    PreferredLeader,
-    Follower,
-}
-
-/// The replicas on one shard, by role.
-#[derive(Clone, Copy, Default)]
-struct Load([usize; 2]);
 
 impl Placement {
-    pub fn new(shards: usize) -> Placement {
-        let table = Table {
-            topics: HashMap::default(),
-            loads: vec![Load::default(); shards],
-        };
+    /// Without a minimum, all shards are always active.
+    pub fn new(shards: usize, active_min: Option<usize>) -> Placement {
+        let min = active_min.unwrap_or(shards).clamp(1, shards);
         Placement {
             shards,
-            table: Arc::new(RwLock::new(table)),
+            active: Arc::new(ActiveShards {
+                count: AtomicUsize::new(min),
+                min,
+                last_demand: AtomicU64::new(0),
+            }),
+            table: Arc::new(RwLock::new(Table {
+                topics: HashMap::default(),
+                lane_counts: vec![0; shards],
+            })),
             moves: Arc::new(AssertUnwindSafe(MoveState::new(shards))),
         }
+    }
+
+    /// For a broker that has replicas already. Their load and memory are unknown until they are
+    /// open, so it starts with all shards.
+    pub(crate) fn activate_all(&self) {
+        self.active.count.store(self.shards, Ordering::Relaxed);
+    }
+
+    pub(super) fn active(&self) -> usize {
+        self.active.count.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn active_min(&self) -> usize {
+        self.active.min
+    }
+
+    /// Returns the new number, unless it is at its limit or is no longer `from`.
+    pub(super) fn change_active(&self, from: usize, wanted: usize, now: Instant) -> Option<usize> {
+        let to = wanted.clamp(self.active.min, self.shards);
+        self.note_demand(now);
+        let count = &self.active.count;
+        let changed = count.compare_exchange(from, to, Ordering::Relaxed, Ordering::Relaxed);
+        (changed.is_ok() && to != from).then_some(to)
+    }
+
+    pub(super) fn note_demand(&self, now: Instant) {
+        self.active.last_demand.fetch_max(now.0, Ordering::Relaxed);
+    }
+
+    pub(super) fn last_demand(&self) -> Instant {
+        Instant(self.active.last_demand.load(Ordering::Relaxed))
     }
 
     /// The partition's shard, if it has been given one.
@@ -77,74 +117,79 @@ impl Placement {
     /// files that are being set aside.
     pub(super) fn claim(&self, key: PartitionKey) -> ShardId {
         self.get(key).unwrap_or_else(|| {
-            let shard = shard_of(key.topic, key.partition as u32, self.shards);
-            let mut table = self.write();
-            let replicas = &mut table.topics.entry(key.topic).or_default().replicas;
-            let replica = replicas.entry(key.partition);
-            replica.or_insert(Replica { shard, role: None }).shard
+            let ShardId(lane) = shard_of(key.topic, key.partition as u32, self.shards);
+            self.write().insert(key, self.replica_in(lane))
         })
     }
 
     /// Gives a shard to each of the broker's replicas of the topic that has none.
     pub(super) fn assign(&self, topic: &TopicRecord, broker: BrokerId) {
-        if self.read().is_current(topic, broker) {
+        if unplaced(&self.read(), topic, broker).is_empty() {
             return;
         }
+        // The other shards wait here, and then find the work done.
         let mut table = self.write();
-        let Table { topics, loads } = &mut *table;
-        let replicas = &mut topics.entry(topic.id).or_default().replicas;
-        let mut topic_loads = vec![Load::default(); self.shards];
-        let mut new = Vec::new();
-        for (number, record) in (0..).zip(&topic.partitions) {
-            let role = Role::of(broker, &record.replicas);
-            if let Some(known) = replicas.get_mut(&number) {
-                loads[known.shard.0].remove(known.role);
-                loads[known.shard.0].add(role);
-                topic_loads[known.shard.0].add(role);
-                known.role = role;
-            } else if let Some(role) = role {
-                let rank = record.replicas.iter().position(|id| *id == broker);
-                new.push(((rank, record.replicas[0]), number, role));
-            }
+        let numbers = unplaced(&table, topic, broker);
+        if numbers.is_empty() {
+            return;
         }
-        // Neighbours in this order go to different shards, so the partitions that fail over from one broker are spread too.
-        new.sort_by_key(|(order, ..)| *order);
-        let ShardId(first) = shard_of(topic.id, 0, self.shards);
-        for (_, number, role) in new {
-            let cost =
-                |shard: &ShardId| (topic_loads[shard.0].cost(role), loads[shard.0].cost(role));
-            let candidates = (first..self.shards).chain(0..first).map(ShardId);
-            let shard = candidates.min_by_key(cost).expect("a broker has a shard");
-            let role = Some(role);
-            loads[shard.0].add(role);
-            topic_loads[shard.0].add(role);
-            replicas.insert(number, Replica { shard, role });
+        let lanes = lanes(topic, self.shards);
+        let replica_count = topic
+            .partitions
+            .iter()
+            .filter(|it| it.replicas.contains(&broker));
+        let is_small = replica_count.count() < self.shards;
+        for partition in numbers {
+            let mut lane = lanes[partition as usize];
+            if is_small {
+                lane = table.uncrowded(lane);
+            }
+            let topic = topic.id;
+            table.insert(PartitionKey { topic, partition }, self.replica_in(lane));
         }
     }
 
-    /// Gives a replica that its shard has closed to another one.
-    pub(super) fn reassign(&self, key: PartitionKey, to: ShardId) {
+    fn replica_in(&self, lane: usize) -> Replica {
+        let active = self.active();
+        Replica {
+            shard: ShardId(lane % active),
+            lane,
+            placed_for: active,
+        }
+    }
+
+    /// The moves that bring these replicas to their lanes, if they were placed for another number
+    /// of shards than `active`.
+    pub(super) fn misplaced(&self, keys: Vec<PartitionKey>, active: usize) -> Vec<PlannedMove> {
+        let table = self.read();
+        let moves = keys.into_iter().filter_map(|key| {
+            let replica = table.topics.get(&key.topic)?.replicas.get(&key.partition)?;
+            let to = ShardId(replica.lane % active);
+            (replica.placed_for != active && replica.shard != to).then_some(PlannedMove { key, to })
+        });
+        moves.collect()
+    }
+
+    /// Gives a replica that its shard has closed to another one, chosen among `active` shards.
+    pub(super) fn reassign(&self, key: PartitionKey, to: ShardId, active: usize) {
         let mut table = self.write();
-        let Table { topics, loads } = &mut *table;
-        let topic = topics.get_mut(&key.topic);
+        let topic = table.topics.get_mut(&key.topic);
         let replica = topic.and_then(|it| it.replicas.get_mut(&key.partition));
         let replica = replica.expect("a topic is placed while a shard holds a part of it");
-        loads[replica.shard.0].remove(replica.role);
-        loads[to.0].add(replica.role);
         replica.shard = to;
+        replica.placed_for = active;
     }
 
     /// Forgets a deleted topic once every shard has called this.
     pub(super) fn forget(&self, id: TopicId, on: ShardId) {
         let mut table = self.write();
-        let Table { topics, loads } = &mut *table;
-        let topic = topics.entry(id).or_default();
-        for replica in topic.replicas.values_mut() {
-            loads[replica.shard.0].remove(replica.role.take());
-        }
+        let topic = table.topics.entry(id).or_default();
         topic.deleted_on.insert(on);
         if topic.deleted_on.len() == self.shards {
-            topics.remove(&id);
+            let topic = table.topics.remove(&id).unwrap_or_default();
+            for replica in topic.replicas.values() {
+                table.lane_counts[replica.lane] -= 1;
+            }
         }
     }
 
@@ -158,41 +203,33 @@ impl Placement {
 }
 
 impl Table {
-    fn is_current(&self, topic: &TopicRecord, broker: BrokerId) -> bool {
-        let known = self.topics.get(&topic.id);
-        (0..).zip(&topic.partitions).all(|(number, record)| {
-            let role = known.and_then(|known| known.replicas.get(&number)?.role);
-            role == Role::of(broker, &record.replicas)
-        })
+    /// Returns the replica's shard, which stays if it has one.
+    fn insert(&mut self, key: PartitionKey, replica: Replica) -> ShardId {
+        let replicas = &mut self.topics.entry(key.topic).or_default().replicas;
+        let replica = replicas.entry(key.partition).or_insert_with(|| {
+            self.lane_counts[replica.lane] += 1;
+            replica
+        });
+        replica.shard
+    }
+
+    /// This lane, unless it has over twice the replicas of the emptiest. A few small topics would
+    /// otherwise leave cores idle, which costs more than their replication streams.
+    fn uncrowded(&self, lane: usize) -> usize {
+        let counts = &self.lane_counts;
+        let emptiest = (0..counts.len()).min_by_key(|it| counts[*it]);
+        (emptiest.filter(|it| counts[lane] > 2 * counts[*it])).unwrap_or(lane)
     }
 }
 
-impl Role {
-    fn of(broker: BrokerId, replicas: &[BrokerId]) -> Option<Role> {
-        match replicas.iter().position(|id| *id == broker)? {
-            0 => Some(Role::PreferredLeader),
-            _ => Some(Role::Follower),
-        }
-    }
-}
-
-impl Load {
-    fn add(&mut self, role: Option<Role>) {
-        if let Some(role) = role {
-            self.0[role as usize] += 1;
-        }
-    }
-
-    fn remove(&mut self, role: Option<Role>) {
-        if let Some(role) = role {
-            self.0[role as usize] -= 1;
-        }
-    }
-
-    /// Replicas in the same role count first, then all.
-    fn cost(self, role: Role) -> (usize, usize) {
-        (self.0[role as usize], self.0.iter().sum())
-    }
+/// The numbers of the broker's replicas that have no shard.
+fn unplaced(table: &Table, topic: &TopicRecord, broker: BrokerId) -> Vec<i32> {
+    let known = table.topics.get(&topic.id);
+    let is_placed = |number: &i32| known.is_some_and(|it| it.replicas.contains_key(number));
+    let own = ((0..).zip(&topic.partitions)).filter(|(_, it)| it.replicas.contains(&broker));
+    (own.map(|(number, _)| number))
+        .filter(|it| !is_placed(it))
+        .collect()
 }
 
 #[cfg(test)]
@@ -202,112 +239,82 @@ mod tests {
     use control_api::image::PartitionRecord;
 
     const BROKER: BrokerId = BrokerId(0);
+    const TOPIC: TopicId = TopicId([0; 16]);
 
-    /// Partitions placed round robin from `start` on, with followers that rotate after each round as the controllers' do.
-    fn topic(
-        id: u8,
-        start: usize,
-        partitions: usize,
-        brokers: usize,
-        factor: usize,
-    ) -> TopicRecord {
-        let record = |number: usize| {
-            let distance = |rank: usize| match rank {
-                0 => 0,
-                _ => 1 + (rank - 1 + number / brokers) % (brokers - 1),
-            };
-            let broker = |rank| BrokerId(((number + distance(rank)) % brokers) as i32);
-            PartitionRecord {
-                replicas: (0..factor).map(broker).collect(),
-                in_sync: Vec::new(),
-                leader: None,
-                leader_epoch: LeaderEpoch(0),
-                partition_epoch: PartitionEpoch(0),
-            }
+    /// Sole replicas, placed round robin from `start` on.
+    fn topic(start: i32, partitions: i32, brokers: i32) -> TopicRecord {
+        let record = |number| PartitionRecord {
+            replicas: vec![BrokerId(number % brokers)],
+            in_sync: Vec::new(),
+            leader: None,
+            leader_epoch: LeaderEpoch(0),
+            partition_epoch: PartitionEpoch(0),
         };
         TopicRecord {
-            id: TopicId([id; 16]),
+            id: TOPIC,
             name: String::new(),
             partitions: (start..start + partitions).map(record).collect(),
             configs: BTreeMap::new(),
         }
     }
 
-    fn shards(placement: &Placement, topic: &TopicRecord) -> Vec<Option<ShardId>> {
-        let key = |partition| PartitionKey {
-            topic: topic.id,
+    fn key(partition: i32) -> PartitionKey {
+        PartitionKey {
+            topic: TOPIC,
             partition,
-        };
-        let numbers = 0..topic.partitions.len() as i32;
-        numbers.map(|number| placement.get(key(number))).collect()
-    }
-
-    /// How many more replicas in this role the fullest shard has than the emptiest.
-    fn skew(placement: &Placement, topics: &[TopicRecord], role: Role) -> usize {
-        let mut counts = vec![0; placement.shards];
-        for topic in topics {
-            for (shard, record) in shards(placement, topic).iter().zip(&topic.partitions) {
-                if Role::of(BROKER, &record.replicas) == Some(role) {
-                    counts[shard.unwrap().0] += 1;
-                }
-            }
-        }
-        counts.iter().max().unwrap() - counts.iter().min().unwrap()
-    }
-
-    fn assert_even(placement: &Placement, topics: &[TopicRecord], case: impl std::fmt::Debug) {
-        for role in [Role::PreferredLeader, Role::Follower] {
-            assert!(skew(placement, topics, role) <= 1, "{case:?}");
         }
     }
 
-    #[test]
-    fn each_topic_and_all_together_are_even_for_any_numbers() {
-        for brokers in 1..=9 {
-            for shards in [1, 2, 3, 4, 6, 8, 9, 16] {
-                for factor in 1..=brokers.min(4) {
-                    let case = (brokers, shards, factor);
-                    let (placement, mut topics, mut start) = (Placement::new(shards), vec![], 0);
-                    let sizes = [12, brokers * shards, 50, 7].into_iter().chain([1; 60]);
-                    for (id, partitions) in (0..).zip(sizes) {
-                        let topic = topic(id, start, partitions, brokers, factor);
-                        placement.assign(&topic, BROKER);
-                        assert_even(&placement, std::slice::from_ref(&topic), case);
-                        topics.push(topic);
-                        start += partitions;
-                    }
-                    assert_even(&placement, &topics, case);
-                }
-            }
-        }
+    fn shards<const N: usize>(placement: &Placement, numbers: [i32; N]) -> [usize; N] {
+        numbers.map(|number| placement.get(key(number)).unwrap().0)
     }
 
     #[test]
     fn a_replica_keeps_its_shard_while_the_assignment_changes() {
-        let placement = Placement::new(3);
-        let old = topic(1, 0, 9, 3, 1);
-        placement.assign(&old, BROKER);
-        let before = shards(&placement, &old);
-        assert!([0, 3, 6].iter().all(|it| before[*it].is_some()));
-        placement.assign(&topic(1, 1, 9, 3, 1), BROKER);
-        let grown = topic(1, 0, 27, 3, 1);
-        placement.assign(&grown, BROKER);
-        let after = shards(&placement, &grown);
-        assert!([0, 3, 6].iter().all(|it| after[*it] == before[*it]));
-        assert_even(&placement, &[grown], ());
+        let placement = Placement::new(3, None);
+        placement.assign(&topic(0, 9, 3), BROKER);
+        assert_eq!(shards(&placement, [0, 3, 6]), [0, 1, 2]);
+        placement.assign(&topic(0, 9, 1), BROKER);
+        assert_eq!(shards(&placement, [0, 3, 6, 1, 2]), [0, 1, 2, 1, 2]);
+    }
+
+    #[test]
+    fn small_topics_use_every_shard_before_one_gets_a_second() {
+        let placement = Placement::new(8, None);
+        let used = (0..8).map(|id| {
+            let mut topic = topic(0, 1, 1);
+            topic.id.0[0] = id;
+            placement.assign(&topic, BROKER);
+            placement.get(PartitionKey {
+                topic: topic.id,
+                partition: 0,
+            })
+        });
+        assert_eq!(BTreeSet::from_iter(used).len(), 8);
+    }
+
+    #[test]
+    fn a_move_by_load_lasts_until_the_active_shards_change() {
+        let placement = Placement::new(4, Some(2));
+        placement.assign(&topic(0, 4, 1), BROKER);
+        assert_eq!(shards(&placement, [0, 1, 2, 3]), [0, 1, 0, 1]);
+        placement.reassign(key(0), ShardId(1), 2);
+        let misplaced = |active| {
+            let moves = placement.misplaced((0..4).map(key).collect(), active);
+            Vec::from_iter(moves.iter().map(|it| (it.key.partition, it.to.0)))
+        };
+        assert_eq!(misplaced(2), []);
+        assert_eq!(misplaced(4), [(0, 0), (2, 2), (3, 3)]);
     }
 
     #[test]
     fn a_deleted_topic_is_forgotten_only_after_every_shard_has_seen_that() {
-        let placement = Placement::new(2);
-        let topic = topic(1, 0, 4, 1, 1);
-        placement.assign(&topic, BROKER);
-        let before = shards(&placement, &topic);
-        placement.forget(topic.id, ShardId(0));
-        placement.assign(&topic, BROKER);
-        assert_eq!(shards(&placement, &topic), before);
-        placement.forget(topic.id, ShardId(1));
+        let placement = Placement::new(2, None);
+        placement.assign(&topic(0, 2, 1), BROKER);
+        placement.forget(TOPIC, ShardId(0));
+        assert_eq!(shards(&placement, [0, 1]), [0, 1]);
+        placement.forget(TOPIC, ShardId(1));
         let table = placement.read();
-        assert!(table.topics.is_empty() && table.loads.iter().all(|load| load.0 == [0; 2]));
+        assert!(table.topics.is_empty() && table.lane_counts == [0, 0]);
     }
 }

@@ -192,6 +192,7 @@ async fn run(
         buffers: options.tail_buffers + OLD_BUFFERS,
         in_place_buffers: options.tail_buffers / 4,
         settings: ShardSettings {
+            active_shards_min: control.borrow().active_shards_min,
             spare_segments: options.spares * options.shards,
             connections_max_idle_ms: CONNECTIONS_IDLE_MS_MAX as i64,
             tiered_delete_delay: DELETE_DELAY_MS,

@@ -101,6 +101,8 @@ pub struct ControlPlane {
     /// Whether the balancer runs. Most tests place replicas themselves.
     pub balances: bool,
     pub has_small_budgets: bool,
+    /// The setting of the brokers that start from now on.
+    pub active_shards_min: Option<usize>,
     /// How often packed transactional ids were evicted.
     pub evictions: u64,
     /// The host's clock minus the simulated monotonic time.
@@ -147,6 +149,7 @@ impl ControlPlane {
             witness: None,
             balances: false,
             has_small_budgets: false,
+            active_shards_min: None,
             evictions: 0,
             clock_offset_ms: SimOptions::seeded(0).wall_clock_ms,
         };

@@ -110,6 +110,7 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     if kinds.has(Kind::SmallBudgets) {
         control.shrink_budgets();
     }
+    control.active_shards_min = kinds.has(Kind::ShardMoves).then_some(1);
     let has_store = is_tiered || kinds.has(Kind::Backup);
     let mut cluster = Cluster::with_store(control, options, (brokers, shards), journal, has_store);
     cluster.bucket.iter().for_each(|it| it.is_faulty.set(true));

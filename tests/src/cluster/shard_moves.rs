@@ -1,4 +1,5 @@
-//! Moves random partitions between the shards of their brokers, and checks that each has one owner.
+//! Moves random partitions between the shards of their brokers, changes the active shards where
+//! that is allowed, and checks that each partition has one owner.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -6,10 +7,13 @@ use std::rc::Rc;
 
 use dataplane::io::Io;
 use dataplane::partition::placement::routes::{PartitionKey, ShardId};
-use dataplane::shard::moves;
+use dataplane::shard::{active_shards, moves};
 
 use super::Cluster;
 use super::broker::RunningShard;
+
+/// Of the turns, one in this many changes the active shards.
+const ACTIVE_CHANGE_ONE_IN: usize = 8;
 
 /// Partitions move until this is dropped.
 pub struct ShardMoves {
@@ -63,6 +67,9 @@ fn move_one(shards: &[RunningShard], draw: impl Fn(usize) -> usize, moved: Rc<Ce
         return;
     }
     let shard = shards[draw(shards.len())].shard.clone();
+    if draw(ACTIVE_CHANGE_ONE_IN) == 0 {
+        return active_shards::set(&shard, 1 + draw(shards.len()));
+    }
     let to = ShardId((shard.id.0 + 1 + draw(shards.len() - 1)) % shards.len());
     let partitions = shard.open_partitions();
     let Some(partition) = partitions.get(draw(partitions.len().max(1))) else {

@@ -194,6 +194,8 @@ pub trait Io: Clone + 'static {
         async { Ok(work()) }
     }
 
+    /// The CPU time that this shard has used.
+    fn busy_nanos(&self) -> u64;
     /// Computations of all shards that wait in [`Io::run_blocking`].
     fn blocking_backlog(&self) -> usize {
         0

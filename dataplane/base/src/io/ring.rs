@@ -155,6 +155,11 @@ impl Io for RingIo {
         workers::run(work).await
     }
 
+    fn busy_nanos(&self) -> u64 {
+        let counters = self.ring.counters();
+        counters.total_nanos - counters.parked_nanos
+    }
+
     fn blocking_backlog(&self) -> usize {
         workers::backlog()
     }

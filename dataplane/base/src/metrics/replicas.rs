@@ -53,6 +53,7 @@ pub struct ReplicaFamilies {
     pub lag_seconds: GaugeVec,
     pub slow: IntGaugeVec,
     pub shard_moves: IntCounterVec,
+    pub active_shards: IntGauge,
     pub connection_failures: IntCounterVec,
     pub call_failures: IntCounterVec,
 }
@@ -108,6 +109,11 @@ impl ReplicaFamilies {
             shard_moves.with_label_values(&[outcome]);
         }
         registry.register(Box::new(shard_moves.clone()))?;
+        let active_shards = IntGauge::new(
+            "millrace_shards_active",
+            "Shards that get partitions. It follows the load if --active-shards-min is set.",
+        )?;
+        registry.register(Box::new(active_shards.clone()))?;
         let failures = Opts::new(
             "millrace_replication_connection_failures_total",
             "Replication connections that could not be opened or that ended, by this broker's role, the other broker and the cause.",
@@ -125,6 +131,7 @@ impl ReplicaFamilies {
             counts: [a?, b?, c?, d?, e?, f?],
             slow,
             shard_moves,
+            active_shards,
             in_sync_shrinks: counter(
                 "isrshrinks_total",
                 "Times that the ISR shrank for a partition that this broker leads.",

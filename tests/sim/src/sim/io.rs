@@ -46,6 +46,7 @@ struct SimIoInner {
     receive_buffers: Pool,
     synced_segments: SyncedSegments,
     clock: ClusterClock,
+    busy_nanos: Rc<std::cell::Cell<u64>>,
 }
 
 #[derive(Clone)]
@@ -75,6 +76,7 @@ impl SimIo {
             receive_buffers: pool(RECEIVE_BUFFER_BYTES, options.receive_buffers, 0),
             synced_segments: SyncedSegments::default(),
             clock: ClusterClock::default(),
+            busy_nanos: Rc::default(),
             shared,
         }))
     }
@@ -133,6 +135,11 @@ impl SimIo {
             clock,
             ..SimIoInner::clone(&self.0)
         }))
+    }
+
+    /// Simulated work takes no CPU time, unless a test charges some.
+    pub fn charge_cpu_nanos(&self, nanos: u64) {
+        self.0.busy_nanos.update(|it| it + nanos);
     }
 
     pub fn host_clock_ms(&self) -> i64 {
@@ -298,6 +305,10 @@ impl Io for SimIo {
 
     fn clock(&self) -> ClockReading {
         (self.0.clock).read(self.host_clock_ms(), self.now().as_ms())
+    }
+
+    fn busy_nanos(&self) -> u64 {
+        self.0.busy_nanos.get()
     }
 
     fn wall_clock_nanos(&self) -> u64 {

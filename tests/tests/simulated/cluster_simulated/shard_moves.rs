@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use control_api::ids::{BrokerId, TopicId};
 use control_api::message::{ConfigResource, NewTopic};
@@ -11,6 +12,7 @@ use dataplane::partition::placement::routes::PartitionKey;
 use millrace_tests::cluster::broker::JournalOptions;
 use millrace_tests::cluster::by_id::Place;
 use millrace_tests::cluster::client::Client;
+use millrace_tests::cluster::control::ControlPlane;
 use millrace_tests::cluster::kinds::{Kind, Kinds};
 use millrace_tests::cluster::run::{Length, run_with};
 use millrace_tests::cluster::shard_moves::ShardMoves;
@@ -20,6 +22,18 @@ use millrace_tests::sweep::for_each_seed;
 use wire::{BatchBuilder, ErrorCode};
 
 const LEADER: BrokerId = BrokerId(1);
+
+fn start(
+    seed: u64,
+    brokers_and_shards: (i32, usize),
+    journal: Option<JournalOptions>,
+    active_shards_min: Option<usize>,
+) -> Cluster {
+    let mut control = ControlPlane::new();
+    control.active_shards_min = active_shards_min;
+    let options = SimOptions::seeded(seed);
+    Cluster::with_store(control, options, brokers_and_shards, journal, false)
+}
 
 /// Broker 1 leads all partitions, and all brokers have them.
 fn create_topic(cluster: &Cluster, partitions: i32) -> Vec<Place> {
@@ -51,13 +65,13 @@ fn batch(value: &[u8]) -> Vec<u8> {
 fn moves_fail_no_request_and_keep_the_order_of_batches() {
     const RECORDS: i64 = 600;
     const IN_FLIGHT: i64 = 5;
-    for_each_seed(4, |seed| {
+    for_each_seed(6, |seed| {
         let brokers = [1, 3][seed as usize % 2];
         let journal = (seed % 4 >= 2).then_some(JournalOptions {
             slots: 8,
             staged_ms_max: 2_000,
         });
-        let cluster = Cluster::with_journal(SimOptions::seeded(seed), brokers, 3, journal);
+        let cluster = start(seed, (brokers, 3), journal, (seed >= 3).then_some(1));
         let places = create_topic(&cluster, 3);
         let before = cluster.partition(&places[0]);
         let moves = ShardMoves::start(&cluster, 40);
@@ -115,10 +129,11 @@ fn an_error_does_not_wait_for_the_move_of_another_partition() {
     let shard = cluster.processes.borrow()[&LEADER].shards.borrow()[0]
         .shard
         .clone();
-    shard.partitions.move_gate.close(PartitionKey {
+    let key = PartitionKey {
         topic: TopicId([1; 16]),
         partition: places[0].partition,
-    });
+    };
+    shard.partitions.move_gate.close(Arc::new([key].into()));
     let mut consumer = Client::of(cluster.clients.clone(), port(LEADER));
     let fetched = cluster.run(consumer.fetch_from(&places[1], 0, 99));
     assert_eq!(fetched.unwrap().error, ErrorCode::OffsetOutOfRange);
@@ -151,6 +166,55 @@ fn busy_partitions_spread_over_the_shards_unless_that_is_disabled() {
         }
         assert_eq!(busy.iter().filter(|it| is_on_first(it)).count(), remaining);
     }
+}
+
+#[test]
+fn the_active_shards_follow_the_load_and_no_request_fails() {
+    const PARTITIONS: usize = 24;
+    let cluster = start(0, (3, 4), None, Some(1));
+    let places = create_topic(&cluster, PARTITIONS as i32);
+    let running = cluster.processes.borrow()[&LEADER].shards.clone();
+    let shards = Vec::from_iter(running.borrow().iter().map(|it| it.shard.clone()));
+    let held = || Vec::from_iter(shards.iter().map(|it| it.open_partitions().len()));
+    let io = &cluster.clients;
+    let is_producing = Rc::new(Cell::new(true));
+    let acknowledged = Rc::new(Cell::new(0));
+    for place in places {
+        let mut producer = Client::of(io.clone(), port(LEADER));
+        let customer = cluster.customer();
+        let is_producing = is_producing.clone();
+        let acknowledged = acknowledged.clone();
+        io.spawn(async move {
+            for offset in (0..).take_while(|_| is_producing.get()) {
+                let response = producer.produce_to(&place, &batch(b"value")).await;
+                assert_eq!(response, Some((ErrorCode::None, offset)));
+                acknowledged.update(|it| it + 1);
+                customer.pause(50).await;
+            }
+        });
+    }
+    // The load is in percent of a core, and each shard has that of its partitions.
+    let load_for = |percent: usize, ms| {
+        for _ in 0..ms / 10 {
+            for (shard, count) in shards.iter().zip(held()) {
+                let share = (percent * count / PARTITIONS).min(100);
+                shard.io.charge_cpu_nanos(share as u64 * 100_000);
+            }
+            cluster.pass(10);
+        }
+        held()
+    };
+    assert_eq!(load_for(40, 2_000), [24, 0, 0, 0]);
+    assert_eq!(load_for(400, 1_000), [6, 6, 6, 6]);
+    let before = acknowledged.get();
+    load_for(400, 1_000);
+    assert!(acknowledged.get() > before + PARTITIONS);
+    is_producing.set(false);
+    for (seconds, expected) in [(590, [6; 4]), (20, [12, 12, 0, 0]), (600, [24, 0, 0, 0])] {
+        cluster.pass(seconds * 1_000);
+        assert_eq!(held(), expected);
+    }
+    assert_eq!(load_for(70, 4_000), [12, 12, 0, 0]);
 }
 
 #[test]

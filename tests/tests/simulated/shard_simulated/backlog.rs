@@ -41,6 +41,8 @@ impl Rig {
         world.simulation.crash("broker", CrashKind::PowerLost);
         world.boot();
         world.pass(&io, 15_000);
+        // One rare stall would take as long as all overlapping reads, and say nothing about them.
+        world.simulation.steady_disk("broker");
         world.simulation.slow_disk("broker", 200);
         Rig { world, io }
     }

@@ -124,7 +124,7 @@ fn replies_that_find_an_inbox_full_arrive_once_there_is_room() {
         reached: (0..2).map(|_| AtomicU64::new(0)).collect(),
         lease: Lease::default(),
         early: Default::default(),
-        placement: Placement::new(2),
+        placement: Placement::new(2, None),
         metrics: Metrics::new().unwrap(),
         opening: Arc::default(),
         object_store: Default::default(),

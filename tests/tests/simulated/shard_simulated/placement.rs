@@ -1,5 +1,7 @@
 //! The replicas of a topic use all shards of each broker, and leaders find their followers' shards.
 
+use std::collections::BTreeMap;
+
 use control_api::ids::BrokerId;
 use dataplane::io::Io;
 use millrace_tests::cluster::control::ControlPlane;
@@ -58,11 +60,19 @@ fn leaders_and_followers_use_every_shard_and_replicate_across_a_restart() {
             assert_eq!(created.await, Some(ErrorCode::None));
             replicate(&world, &io, &brokers, 1).await;
         });
+        let mut shard_of_partition = BTreeMap::new();
         for (_, process) in &brokers {
             for running in process.shards.borrow().iter() {
                 let open = running.shard.open_partitions();
-                let led = open.iter().filter(|it| it.leads()).count();
-                assert_eq!((led, open.len()), (1, factor as usize));
+                assert_eq!(open.iter().filter(|it| it.leads()).count(), 1);
+                // Followers take their leader's shard, which is even only if every broker has all.
+                if i32::from(factor) == count {
+                    assert_eq!(open.len(), factor as usize);
+                }
+                for partition in open {
+                    let shard = shard_of_partition.entry(partition.identity().partition);
+                    assert_eq!(*shard.or_insert(running.shard.id), running.shard.id);
+                }
             }
         }
         brokers[0].0.crash(CrashKind::ProcessKilled);

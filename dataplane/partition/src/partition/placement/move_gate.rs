@@ -1,38 +1,43 @@
 //! How other work and a move between shards keep out of each other's way: requests wait at the
 //! shard's [`MoveGate`], and work that cannot be repeated pins its partition.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use crate::io::Instant;
 use crate::partition::key::PartitionKey;
 use crate::task::event::Event;
 
+/// The partitions that move together.
+pub type MoveGroup = Arc<BTreeSet<PartitionKey>>;
+
 /// Every shard closes its gate before a move, and opens it once it routes to the new owner.
 #[derive(Default)]
 pub struct MoveGate {
-    moving: Cell<Option<PartitionKey>>,
+    moving: RefCell<Option<MoveGroup>>,
     opened: Event,
 }
 
 impl MoveGate {
-    pub fn close(&self, key: PartitionKey) {
-        self.moving.set(Some(key));
+    pub fn close(&self, group: MoveGroup) {
+        self.moving.replace(Some(group));
     }
 
     pub fn open(&self) {
-        self.moving.set(None);
+        self.moving.take();
         self.opened.notify();
     }
 
     #[inline]
     pub fn is_closed_for(&self, key: PartitionKey) -> bool {
-        self.moving.get() == Some(key)
+        (self.moving.borrow().as_ref()).is_some_and(|group| group.contains(&key))
     }
 
     /// Waits for the end of the current move, if there is one.
     pub async fn pass(&self) {
-        if self.moving.get().is_some() {
+        if self.is_closed() {
             self.opened.changed_since(self.generation()).await;
         }
     }
@@ -43,10 +48,9 @@ impl MoveGate {
         self.opened.generation()
     }
 
-    /// The partition whose move is in progress.
     #[inline]
-    pub fn moving(&self) -> Option<PartitionKey> {
-        self.moving.get()
+    pub fn is_closed(&self) -> bool {
+        self.moving.borrow().is_some()
     }
 
     /// Runs an idempotent operation on a partition, and repeats it if a move may have failed it.

@@ -20,7 +20,7 @@ pub use crate::partition::key::PartitionKey;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ShardId(pub usize);
 
-/// The shard on which a leader first looks for a follower. Releases depend on it.
+/// A shard that depends only on the partition and the number of shards.
 pub fn shard_of(topic: TopicId, partition: u32, shards: usize) -> ShardId {
     let id = &topic.0;
     // A version 4 UUID's last four bytes are random.
