@@ -178,6 +178,10 @@ class Launcher:
     def log(self, kind: str = "broker", number: int = 1) -> str:
         return self.log_file(kind, number).read_text(errors="replace")
 
+    def wait_for_log(self, text: str, kind: str = "broker", number: int = 1) -> None:
+        """Another thread writes the log, so a line may follow the effect that it reports."""
+        wait_until(lambda: text in self.log(kind, number), f"`{text}` in the log of {kind} {number}")
+
     def log_tails(self, lines: int = 30) -> Iterator[str]:
         for path in sorted(self.logs.glob("*.log")):
             yield f"--- {path.name}\n" + "\n".join(path.read_text(errors="replace").splitlines()[-lines:])

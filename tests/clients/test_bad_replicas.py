@@ -70,7 +70,7 @@ def test_a_broker_restored_from_an_older_copy_does_not_truncate_the_others(broke
     wait_for_isr(brokers, topic, BROKERS)
     _, records = on_some_broker(brokers, lambda connection: connection.fetch(topic), "a read")
     assert b"after the copy" in records
-    assert "older copy" in (brokers.data / "logs" / "broker-1.log").read_text()
+    brokers.wait_for_log("older copy")
 
 
 def restart_alone_on_a_recent_copy(brokers, topic, copy, value):
@@ -182,7 +182,7 @@ def test_status_and_the_log_show_an_isr_that_shrinks(brokers, topic):
     assert code == 1
     assert any(line.startswith("under min ISR") for line in report["problems"])
     assert metric(brokers, 1, "millrace_isr_removals_total") >= 2
-    assert "cause=shutdown" in (brokers.data / "logs" / "broker-1.log").read_text()
+    brokers.wait_for_log("cause=shutdown")
 
 
 def test_stored_metadata_lists_no_replica_whose_directory_is_still_to_be_made(cluster, topic):  # noqa: F811

@@ -18,6 +18,6 @@ def test_an_acknowledgement_waits_for_the_disk_once(tmp_path):
     command = [SCRIPTS / "bench", "--counts", "--only", "acknowledgements", "--out", tmp_path]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     counts = {it["name"]: it["figure"] for it in json.loads((tmp_path / "counts.json").read_text())}
-    assert len(counts) == 5, done.stderr
+    assert len(counts) == 7, done.stderr
     # Unrelated commits of the file system add a share that grows with the time, so the limits are left to an idle host.
     assert [round(counts[f"Waits of {name}"]) for name in ("a batch of 1 kB", "a batch of 64 kB", "an offset commit")] == [1, 1, 1]

@@ -108,7 +108,7 @@ def test_connections_beyond_the_memory_are_refused_and_shown(crowded):
         with pytest.raises(Closed):
             clients[-1].call("ApiVersions", 0)
         assert clients[0].produce(bursts.NEIGHBOUR, b"value")["error_code"] == 0
-    assert "the connection limit is reached; raise --memory" in crowded.log()
+    crowded.wait_for_log("the connection limit is reached; raise --memory")
     wait_for_status(crowded, "limit: broker 1 refused a connection")
     wait_until(lambda: crowded.metric("millrace_connections_open") < 100, "the connections to close")
 
@@ -145,7 +145,7 @@ def test_a_broker_near_its_memory_limit_takes_fewer_connections_until_memory_is_
 def test_a_request_with_too_many_elements_is_logged_and_shown(crowded):
     with crowded.connect() as client, pytest.raises(Closed):
         client.call("DescribeProducers", 0, topics=[{"name": bursts.TOPIC, "partition_indexes": list(range(50_000))}])
-    assert "request is too large for the memory" in crowded.log()
+    crowded.wait_for_log("request is too large for the memory")
     wait_for_status(crowded, "limit: broker 1 refused a request")
 
 

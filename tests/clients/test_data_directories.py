@@ -30,10 +30,6 @@ def produce(cluster):
         return connection.produce("orders", batch([b"one"]))[0]
 
 
-def wait_for_log(cluster, kind, number, text):
-    wait_until(lambda: text in cluster.log(kind, number), f"`{text}` in the log of {kind} {number}")
-
-
 @pytest.mark.parametrize("controllers", [1, 3])
 def test_a_cluster_forms_only_on_request(tmp_path, controllers):
     with ReleaseCluster(current_programs(), tmp_path, controllers=controllers, brokers=1) as cluster:
@@ -43,7 +39,7 @@ def test_a_cluster_forms_only_on_request(tmp_path, controllers):
             for number in numbers:
                 cluster.log_file("controller", number).unlink(missing_ok=True)
                 cluster.spawn("controller", number, environment=AS_INSTALLED)
-            wait_for_log(cluster, "controller", 1, "millrace quorum init")
+            cluster.wait_for_log("millrace quorum init", "controller", 1)
             # `status` waits longer for a leader than a cluster takes to form.
             status = cluster.run("controller", "status")
             assert status.returncode != 0
@@ -76,7 +72,7 @@ def test_a_partition_goes_offline_when_its_files_are_gone(single):
     (segment,) = (single.data / "broker-1").glob("topics/orders-*/0/*.log")
     segment.unlink()
     wait_until(lambda: produce(single) != NONE, "a refused write", every=0.5)
-    assert "its files were removed or moved" in single.log()
+    single.wait_for_log("its files were removed or moved")
     assert single.run("controller", "status").returncode != 0
 
 

@@ -515,5 +515,5 @@ def test_a_starting_broker_retries_the_key_server_and_reads_padded_numbers(tmp_p
         wait_until(lambda: len(server.paths) > 1 or not cluster.is_running(), "a retry")
         server.response = (200, keys)
         cluster.wait_ready()
-        assert "HTTP status 503" in cluster.log()
+        cluster.wait_for_log("HTTP status 503")
         assert all(accepts(cluster, signer.token("alice")) for signer in signers)

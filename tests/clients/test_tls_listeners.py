@@ -214,7 +214,7 @@ def test_files_are_reloaded_after_a_symlink_swap_and_bad_ones_are_not():
 
         publish(renewed.cert, cluster.certificate.key, new_ca.cert)
         wait_until(lambda: cluster.metric(RELOADS, listener="CLIENT", result="failed"), "the failed reload")
-        assert "does not belong to the first certificate" in cluster.log()
+        cluster.wait_for_log("does not belong to the first certificate")
         assert presented(old_client) == first
 
         trusted = write_private(cluster.data / "trusted.pem", new_ca.cert.read_bytes() + renewed.cert.read_bytes())
