@@ -332,7 +332,7 @@ fn a_leader_may_append_only_the_marker_of_a_commit_that_raised_the_epoch() {
         assert_eq!(id.add(producer, &[0]), Step::Hold);
         let request = request(producer, AdmitMode::AddImplicitly, &[0]);
         let markers = &id.state.markers;
-        let step = admit(Some(id.record()), markers, &request, None, Level::BACKUP);
+        let step = admit(Some(id.record()), markers, &request, None, Level(11));
         assert_eq!(step, Step::Hold);
     }
 }

@@ -169,3 +169,25 @@ fn a_batch_is_appended_before_the_previous_commit_marker_is_visible() {
         rig.assert_committed(&[first]);
     });
 }
+
+/// The coordinator backs off while the partition is offline, so the producer usually comes first.
+#[test]
+fn a_batch_brings_the_previous_commit_marker_to_a_leader_that_lacks_it() {
+    with_rig(&[], |rig| {
+        let places = [rig.create_unreplicated(3)];
+        let mut instance = rig.instance(Protocol::V2, LONG_TIMEOUT_MS);
+        for _ in 0..3 {
+            rig.run(instance.begin()).unwrap();
+            rig.run(instance.produce(&places, 1)).unwrap();
+            rig.kill(BrokerId(3));
+            rig.run(instance.commit()).unwrap();
+            rig.cluster.pass(3_000);
+            rig.start(BrokerId(3));
+            rig.run(instance.begin()).unwrap();
+            rig.run(instance.produce(&places, 1)).unwrap();
+            rig.run(instance.abort()).unwrap();
+        }
+        // The final check reads the partition.
+        rig.assert_committed(&[]);
+    });
+}

@@ -54,6 +54,14 @@ pub(crate) fn redeem<I: Io>(
             None if missing_marker.is_some() && partitions.cut_gate.is_closed() => {
                 Err(ErrorCode::ConcurrentTransactions)
             }
+            // The log has lost an earlier marker, perhaps an abort, which the coordinator repeats.
+            None if missing_marker.is_some()
+                && state.is_some_and(|it| {
+                    it.first_offset.is_some() && it.epoch < producer.epoch.saturating_sub(1)
+                }) =>
+            {
+                Err(ErrorCode::ConcurrentTransactions)
+            }
             None => validated.ticket.check(state.as_ref()),
         },
     };

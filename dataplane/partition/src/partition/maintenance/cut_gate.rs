@@ -1,7 +1,7 @@
 //! Holds back fetched records, transaction markers and DeleteRecords while a backup takes its cut.
 //!
 //! No client can then act on a record that the cut lacks (`docs/internals/backup.md`). Appends and
-//! acknowledgements never wait here.
+//! acknowledgements never wait here, except for a batch that must follow a held marker.
 
 use std::cell::Cell;
 
