@@ -15,7 +15,8 @@ use crate::task::select;
 use control_api::calls::{DescribeReplicaHealth, ReportReplicas};
 use control_api::ids::{BrokerEpoch, LeaderEpoch, RegisteredBroker};
 use control_api::replica_health::{
-    LogPosition, REPORTS_MAX, ReplicaCondition, ReplicaEvent, ReplicaReport, ReplicaReports,
+    LogPosition, LogSummary, REPORTS_MAX, ReplicaCondition, ReplicaEvent, ReplicaReport,
+    ReplicaReports,
 };
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -276,7 +277,7 @@ impl Reporter {
             if reported.get(key) == Some(&leader_epoch) {
                 self.log_ends.insert(*key, leader_epoch);
             } else {
-                let log = partition.completeness().summary();
+                let log = reported_log(shard, *key, &partition);
                 news.push((*key, ReplicaEvent::LogEnd { leader_epoch, log }));
             }
         }
@@ -334,6 +335,26 @@ impl Reporter {
         shard.metadata.changed.notify();
         true
     }
+}
+
+/// A replica that is not a holder may have committed records only in memory, as on a full disk. It
+/// must not be elected for those.
+fn reported_log<I: Io>(
+    shard: &Shard<I>,
+    key: PartitionKey,
+    partition: &Partition<I>,
+) -> LogSummary {
+    let mut log = partition.completeness().summary();
+    let is_holder = shard.with_image(|image| {
+        let state = image.replica_state(key.topic, key.partition as u32);
+        state.is_some_and(|it| it.eligible.contains(&shard.broker))
+    });
+    let stored_end = partition.stored().end(partition.write_caching()).0;
+    if !is_holder && stored_end < log.log_end {
+        log.log_end = stored_end;
+        log.epochs.retain(|it| it.offset < stored_end);
+    }
+    log
 }
 
 /// The partition's leader epoch, if it has no leader and this replica is not in its ISR.

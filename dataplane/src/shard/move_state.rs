@@ -83,6 +83,10 @@ impl MoveState {
         inbox.expect("a shard starts once")
     }
 
+    pub(super) fn is_locked(&self) -> bool {
+        self.is_locked.load(Ordering::Relaxed)
+    }
+
     pub(super) fn try_lock(&self) -> Option<MoveLock<'_>> {
         (!self.is_locked.swap(true, Ordering::Acquire)).then(|| MoveLock(self))
     }

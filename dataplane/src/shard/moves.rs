@@ -76,6 +76,11 @@ pub async fn move_now<I: Io>(shard: &Rc<Shard<I>>, key: PartitionKey, to: ShardI
     move_group(shard, &lock, &[PlannedMove { key, to }], active).await == 1
 }
 
+/// Whether any shard of the broker is moving partitions.
+pub fn is_in_progress<I: Io>(shard: &Shard<I>) -> bool {
+    shard.placement.moves.is_locked()
+}
+
 pub(super) fn is_movable<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool {
     movable(shard, key).is_ok()
 }

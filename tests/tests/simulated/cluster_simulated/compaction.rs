@@ -37,6 +37,11 @@ fn a_log_opens_although_the_cleaner_state_is_removed_meanwhile() {
 }
 
 #[test]
+fn an_incoming_replica_on_a_full_disk_is_not_elected_for_records_in_its_memory() {
+    run(547_184_700, 1);
+}
+
+#[test]
 fn every_replica_replays_to_the_table_of_the_model() {
     sweep(4, 3);
 }
