@@ -1,7 +1,7 @@
 //! What the shards of a broker share in order to move partitions, and the messages of a move.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures::SinkExt;
 use futures::channel::{mpsc, oneshot};
@@ -51,6 +51,7 @@ pub(super) struct MoveState {
     shards: Vec<Member>,
     /// One shard at a time moves partitions, which also bounds the inboxes.
     is_locked: AtomicBool,
+    group: Mutex<MoveGroup>,
 }
 
 struct Member {
@@ -74,6 +75,7 @@ impl MoveState {
         MoveState {
             shards: (0..shards).map(member).collect(),
             is_locked: AtomicBool::new(false),
+            group: Mutex::default(),
         }
     }
 
@@ -83,8 +85,9 @@ impl MoveState {
         inbox.expect("a shard starts once")
     }
 
-    pub(super) fn is_locked(&self) -> bool {
-        self.is_locked.load(Ordering::Relaxed)
+    /// The partitions that are moving, also after their gates have opened on a timeout.
+    pub(super) fn group(&self) -> MutexGuard<'_, MoveGroup> {
+        self.group.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn try_lock(&self) -> Option<MoveLock<'_>> {

@@ -76,9 +76,8 @@ pub async fn move_now<I: Io>(shard: &Rc<Shard<I>>, key: PartitionKey, to: ShardI
     move_group(shard, &lock, &[PlannedMove { key, to }], active).await == 1
 }
 
-/// Whether any shard of the broker is moving partitions.
-pub fn is_in_progress<I: Io>(shard: &Shard<I>) -> bool {
-    shard.placement.moves.is_locked()
+pub fn is_moving<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool {
+    shard.placement.moves.group().contains(&key)
 }
 
 pub(super) fn is_movable<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool {
@@ -141,6 +140,7 @@ pub(super) async fn move_group<I: Io>(
     }
 
     let group = MoveGroup::new(planned.iter().map(|it| it.key).collect());
+    *shard.placement.moves.group() = group.clone();
     let paused_at = io.now();
     let deadline = paused_at.after_ms(DRAIN_MS_MAX);
     let pausing = select::until(io, deadline, pause_all(shard, lock, &group));
@@ -160,6 +160,7 @@ pub(super) async fn move_group<I: Io>(
     adopted.for_each(|it| lifecycle::forget_moved(shard, it.key));
     ask(shard.id, Step::AwaitLogs(group.clone())).await;
     join_all(all_shards(shard).map(|to| ask(to, Step::Resume(group.clone())))).await;
+    *shard.placement.moves.group() = MoveGroup::default();
 
     let pause_ms = io.now().nanos_since(paused_at) / 1_000_000;
     let from = shard.id.0;

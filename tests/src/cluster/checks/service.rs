@@ -9,6 +9,7 @@ use control_api::image::MetadataImage;
 use control_api::message::Response;
 use controlplane::command::{MetaCommand, RegisteredBroker};
 use controlplane::meta::MetaState;
+use dataplane::partition::placement::routes::PartitionKey;
 use dataplane::shard::moves;
 
 use crate::cluster::Processes;
@@ -70,14 +71,13 @@ impl Service {
         let open: Vec<_> = open
             .map(|partition| partition.directory().to_owned())
             .collect();
-        // A process that was paused in the middle of a move has closed logs. Its gates do not say
-        // which, because they open after five seconds.
-        if shards.iter().any(|it| moves::is_in_progress(&it.shard)) {
-            return;
-        }
+        // A process that was paused in the middle of a move has closed those logs. Its gates do
+        // not say which, because they open after five seconds.
+        let is_moving = |key| shards.iter().any(|it| moves::is_moving(&it.shard, key));
+        let moving = held_where(image, id, is_moving);
         for partition in self.held.get(&(id, epoch)).into_iter().flatten() {
             assert!(
-                open.iter().any(|open| open.ends_with(partition)),
+                moving.contains(partition) || open.iter().any(|open| open.ends_with(partition)),
                 "broker {id} is in service, and {} is not open",
                 partition.display()
             );
@@ -87,10 +87,22 @@ impl Service {
 
 /// The partitions whose replicas are on a broker, by their directories: a topic that was deleted and made again is another one.
 fn held(image: &MetadataImage, id: BrokerId) -> Vec<PathBuf> {
+    held_where(image, id, |_| true)
+}
+
+fn held_where(
+    image: &MetadataImage,
+    id: BrokerId,
+    is_wanted: impl Fn(PartitionKey) -> bool,
+) -> Vec<PathBuf> {
     let mut held = Vec::new();
     for topic in image.topics.values() {
         for (partition, record) in topic.partitions.iter().enumerate() {
-            if record.replicas.contains(&id) {
+            let key = PartitionKey {
+                topic: topic.id,
+                partition: partition as i32,
+            };
+            if record.replicas.contains(&id) && is_wanted(key) {
                 let directory = format!("{}-{}", topic.name, topic.id);
                 held.push(PathBuf::from(directory).join(partition.to_string()));
             }
