@@ -96,7 +96,8 @@ pub(super) fn is_past_max_lag<I: Io>(
 ) -> bool {
     let lag_ms = i64::try_from(config.max_lag_ms).unwrap_or(i64::MAX);
     // A wrong clock must not put the limit off. A time of 0 is unknown.
-    let is_future = now_ms > 0 && segment.first_timestamp.get() > Some(now_ms);
+    let first_ms = segment.first_timestamp.get();
+    let has_no_age = now_ms > 0 && first_ms.is_some_and(|first| !(0..=now_ms).contains(&first));
     segment.is_past_segment_ms(lag_ms, now_ms, now_ms)
-        || is_future && segment.active_ms(now_ms) > config.max_lag_ms
+        || has_no_age && segment.active_ms(now_ms) > config.max_lag_ms
 }

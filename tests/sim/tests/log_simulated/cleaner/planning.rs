@@ -109,6 +109,26 @@ fn a_record_from_the_future_does_not_put_off_the_maximum_lag() {
     .unwrap();
 }
 
+/// A copy of a cleaned log begins with a filler, which has no time either.
+#[test]
+fn a_clock_that_was_ahead_does_not_put_off_the_maximum_lag_of_records_without_a_time() {
+    let world = simulation(1);
+    let io = world.boot(HOST);
+    let config = compacted_with(CompactionConfig {
+        max_lag_ms: 60_000,
+        ..COMPACTION
+    });
+    io.run(async {
+        world.move_wall_clock(3_600_000);
+        let log = open(&io, config).await;
+        append(&log, &keyed(-1, [1], Some(&[7])).build()).await;
+        assert!(!log.cleaner().roll_for_cleaning());
+        world.move_wall_clock(61_000 - 3_600_000);
+        assert!(log.cleaner().roll_for_cleaning());
+    })
+    .unwrap();
+}
+
 #[test]
 fn back_dated_records_roll_a_segment_only_every_five_minutes() {
     let world = simulation(1);
