@@ -163,7 +163,7 @@ def acknowledgements(rig: Rig) -> Iterator[Count]:
             ("a batch of 1 kB", lambda: produce(client, "acks", range(1), batch_of(1)), 1.2),
             ("a batch of 64 kB", lambda: produce(client, "acks", range(1), batch_of(64)), 1.2),
             ("a transaction", bumping_transactions(client, "new", "acks", []), 2.5),
-            ("a transaction with offsets", bumping_transactions(client, "new-streams", "acks", offsets), 4.5),
+            ("a transaction with offsets", bumping_transactions(client, "new-streams", "acks", offsets), 3.5),
             ("an old client's transaction", transactions(client, "plain", "acks", []), 3.5),
             ("an old client's transaction with offsets", transactions(client, "streams", "acks", offsets), 4.5),
             ("an offset commit", commit_offset, 1.2),

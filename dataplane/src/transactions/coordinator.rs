@@ -306,6 +306,7 @@ impl<I: Io> Coordinator<I> {
                     if !is_confirmed && !self.may_admit_unconfirmed(request) {
                         self.confirm(&slot, deadline).await?;
                     }
+                    slot.state.borrow_mut().has_offsets |= request.partitions.is_empty();
                     return Ok(CoordinatorResponse::Admitted(admitted));
                 }
                 Step::Propose(TransactionAction::Add(partitions))
@@ -318,6 +319,9 @@ impl<I: Io> Coordinator<I> {
                         io.clock().latest_ms,
                     );
                     is_confirmed = true;
+                    if slot.state.borrow().prepares_for_offsets() {
+                        self.propose(&slot, TransactionAction::Add(Vec::new()));
+                    }
                     self.schedule(&slot);
                 }
                 Step::Propose(TransactionAction::Add(partitions)) => {

@@ -23,6 +23,7 @@ pub(super) struct LastCommit {
     pub(super) connection: u64,
     /// What it has reserved, until the next change.
     pub(super) reserved: Option<BTreeSet<PartitionId>>,
+    pub(super) had_offsets: bool,
 }
 
 impl LastCommit {

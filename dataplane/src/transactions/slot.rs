@@ -54,6 +54,8 @@ pub(super) struct State {
     /// The connection of the last EndTxn that was proposed.
     pub(super) ended_on: u64,
     pub(super) last_commit: Option<Box<LastCommit>>,
+    /// Offsets were admitted since the last commit.
+    pub(super) has_offsets: bool,
     /// Deadlines use the monotonic clock, so a jump of the wall clock does not move them.
     times_out_at: Instant,
     changed_at: Instant,
@@ -142,6 +144,7 @@ impl State {
                 at: now,
                 connection: self.ended_on,
                 reserved: record.take_reservation(),
+                had_offsets: std::mem::take(&mut self.has_offsets),
             }));
         } else if record.is_idle() {
             self.last_commit = None;
@@ -181,6 +184,15 @@ impl State {
         }
         record.add(partitions, wall_clock_ms);
         Some(record.number)
+    }
+
+    /// Whether to store the open transaction now, beside the write of its records. Offsets would
+    /// otherwise wait for that. Any change ends the reservation, so all of it must be in use.
+    pub(super) fn prepares_for_offsets(&self) -> bool {
+        let last = self.last_commit.as_ref().filter(|last| last.had_offsets);
+        let reserved = last.and_then(|last| last.reserved.as_ref());
+        let open = self.record.as_ref().and_then(TransactionRecord::ongoing);
+        (reserved.zip(open)).is_some_and(|(reserved, open)| reserved.len() == open.partitions.len())
     }
 
     /// See [`reservation::for_controllers`].

@@ -102,6 +102,32 @@ fn offsets_commit_with_a_transaction_that_opened_on_a_reservation() {
 }
 
 #[test]
+fn after_a_transaction_with_offsets_the_next_is_stored_beside_its_records() {
+    with_rig(&[], |rig| {
+        let mut instance = rig.instance(Protocol::V2, LONG_TIMEOUT_MS);
+        let mut committed = reserve(rig, &mut instance);
+        // Whether it has offsets, and whether it is stored before them.
+        let steps = [(true, false), (true, true), (false, true), (false, false)];
+        for (offset, (has_offsets, is_stored)) in (0..).zip(steps) {
+            let before = changes(rig);
+            committed.push(rig.open(&mut instance));
+            rig.cluster.pass(100);
+            assert_eq!(rig.record().ongoing().is_some(), is_stored);
+            if has_offsets {
+                let consumed = offset..offset + 1;
+                rig.run(instance.send_offsets(&input(), consumed)).unwrap();
+            }
+            rig.run(instance.commit()).unwrap();
+            assert_eq!(
+                changes(rig) - before,
+                1 + u64::from(has_offsets || is_stored)
+            );
+        }
+        rig.assert_committed(&committed);
+    });
+}
+
+#[test]
 fn a_new_coordinator_commits_a_transaction_that_it_never_heard_of() {
     for writes_elsewhere in [false, true] {
         with_rig(&[], |rig| {
