@@ -150,8 +150,8 @@ struct Reporter {
     sequence: u64,
     /// The replicas that have a problem.
     conditions: BTreeMap<PartitionKey, ReplicaCondition>,
-    /// The leader epoch in which a log end was reported.
-    log_ends: BTreeMap<PartitionKey, LeaderEpoch>,
+    /// The last reported log end, and its leader epoch. A flush that ends later raises it.
+    log_ends: BTreeMap<PartitionKey, (LeaderEpoch, i64)>,
     opening_since: BTreeMap<PartitionKey, Instant>,
     /// The open replicas that have a problem, pending I/O, no leader or an undecided truncation. Each review visits them again.
     unsettled: Vec<PartitionKey>,
@@ -274,10 +274,10 @@ impl Reporter {
             let Some(leader_epoch) = epoch_without_leader(shard, *key) else {
                 continue;
             };
-            if reported.get(key) == Some(&leader_epoch) {
-                self.log_ends.insert(*key, leader_epoch);
+            let log = reported_log(shard, *key, &partition);
+            if reported.get(key) == Some(&(leader_epoch, log.log_end)) {
+                self.log_ends.insert(*key, (leader_epoch, log.log_end));
             } else {
-                let log = reported_log(shard, *key, &partition);
                 news.push((*key, ReplicaEvent::LogEnd { leader_epoch, log }));
             }
         }
@@ -327,8 +327,8 @@ impl Reporter {
                         .borrow_mut()
                         .insert(*key, Some(*condition));
                 }
-                ReplicaEvent::LogEnd { leader_epoch, .. } => {
-                    self.log_ends.insert(*key, *leader_epoch);
+                ReplicaEvent::LogEnd { leader_epoch, log } => {
+                    self.log_ends.insert(*key, (*leader_epoch, log.log_end));
                 }
             }
         }

@@ -245,6 +245,21 @@ fn after_a_clean_stop_any_replica_with_all_records_leads() {
 }
 
 #[test]
+fn after_a_clean_stop_a_replica_leads_once_it_has_flushed_all_records() {
+    let mut rig = Rig::new(0, "2");
+    rig.write(5);
+    let slow_host = host(BrokerId(2));
+    rig.cluster.simulation.hang_disk(&slow_host, true);
+    rig.write(1);
+    [3, 1].into_iter().for_each(|broker| rig.stop(broker));
+    rig.cluster.pass(2_000);
+    assert_eq!((rig.record().leader, log_end(&rig, 2)), (None, 60));
+    rig.cluster.simulation.hang_disk(&slow_host, false);
+    rig.wait_for_isr(&[2]);
+    rig.assert_nothing_lost();
+}
+
+#[test]
 fn after_a_clean_stop_neither_an_old_disk_nor_a_short_log_leads() {
     let mut rig = Rig::new(0, "2");
     rig.write(5);
