@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use control_api::ids::TopicId;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
+use futures::future::join_all;
 use wire::ErrorCode;
 
 use super::slots::{FetchTopicName, Slots};
@@ -40,6 +41,17 @@ struct Group {
     watches: Vec<Option<Watch>>,
 }
 
+/// How many of these groups are asked together, each with an equal share of the limit. A share holds
+/// any partition's limit, and only one shard at a time may exceed it with a first batch.
+fn asked_together(groups: &[Group], limit: ReadLimit) -> usize {
+    if limit.at_least_one || groups.len() == 1 {
+        return 1;
+    }
+    let reads = groups.iter().flat_map(|group| &group.reads);
+    let largest_bytes = reads.map(|read| read.bytes_max).max().unwrap_or(0);
+    (limit.bytes_max / largest_bytes.max(1)).clamp(1, groups.len())
+}
+
 /// Remembers a value for the last topic, because consecutive slots mostly have the same one.
 pub(super) struct LastTopic<T>(Option<(u32, T)>);
 
@@ -62,15 +74,30 @@ impl<I: Io> Reading<'_, I> {
         mut limit: ReadLimit,
         visits: &mut Vec<Visit>,
     ) {
-        for group in self.group_due(slots, visits).await {
-            let outcomes = self
-                .read_on(group.shard, group.reads, group.watches, limit)
-                .await;
-            for (slot, outcome) in group.slots.into_iter().zip(outcomes) {
-                limit = limit.after(outcome.bytes());
-                visits.push((slot, outcome));
+        let mut groups = self.group_due(slots, visits).await.into_iter();
+        while groups.len() > 0 {
+            let first_visit = visits.len();
+            let count = asked_together(groups.as_slice(), limit);
+            if count == 1
+                && let Some(group) = groups.next()
+            {
+                visits.extend(self.visit(group, limit).await);
+            } else {
+                let share = ReadLimit {
+                    bytes_max: limit.bytes_max / count,
+                    at_least_one: false,
+                };
+                let asked = (groups.by_ref().take(count)).map(|group| self.visit(group, share));
+                visits.extend(Box::pin(join_all(asked)).await.into_iter().flatten());
             }
+            let read = visits[first_visit..].iter().map(|(_, it)| it.bytes());
+            limit = limit.after(read.sum());
         }
+    }
+
+    async fn visit(&self, group: Group, limit: ReadLimit) -> impl Iterator<Item = Visit> {
+        let reading = self.read_on(group.shard, group.reads, group.watches, limit);
+        group.slots.into_iter().zip(reading.await)
     }
 
     /// Slots that cannot be read get their visit at once.
