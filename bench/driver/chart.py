@@ -7,21 +7,31 @@ from typing import NamedTuple
 from driver.report import number
 from driver.rounds import Runs, median
 
-SERIES = {"millrace": "Millrace, flushed", "kafka": "Kafka, not flushed"}
-WIDTH, MARGIN, LABEL_WIDTH, BAR_WIDTH_MAX, PANEL_WIDTH = 900, 16, 300, 165, 290
-HEADER_HEIGHT, ROW_HEIGHT, BAR_HEIGHT = 66, 40, 14
+# The two equal comparisons.
+SERIES = {
+    "millrace": "Millrace, flushed",
+    "kafka-flushed": "Kafka, flushed",
+    "millrace-cached": "Millrace, not flushed",
+    "kafka": "Kafka, not flushed",
+}
+WIDTH, MARGIN, LABEL_WIDTH, BAR_WIDTH_MAX, PANEL_WIDTH = 960, 16, 360, 165, 290
+HEADER_HEIGHT, ROW_HEIGHT, BAR_HEIGHT = 66, 72, 14
 # The chart has its own background, so it is readable even where the page's theme differs from the browser's.
 STYLE = """
 text { font: 13px system-ui, sans-serif; fill: #1f2328 }
 .heading { font-weight: 600 }
 .background { fill: #ffffff }
 .millrace { fill: #0969da }
-.kafka { fill: #8c959f }
+.kafka-flushed { fill: #57606a }
+.millrace-cached { fill: #80ccff }
+.kafka { fill: #afb8c1 }
 @media (prefers-color-scheme: dark) {
   text { fill: #e6edf3 }
   .background { fill: #0d1117 }
   .millrace { fill: #4493f8 }
-  .kafka { fill: #6e7681 }
+  .kafka-flushed { fill: #9198a1 }
+  .millrace-cached { fill: #1b4b91 }
+  .kafka { fill: #3d444d }
 }
 """
 
@@ -57,13 +67,13 @@ def bars(x: float, y: float, values: Mapping[str, float], unit: str) -> Iterator
 def figures(runs: Runs, workload: str, panel: Panel) -> tuple[dict[str, float], str] | None:
     for key, unit in panel.units.items():
         values = {server: value for server in SERIES if (value := median(runs[workload].get(server, []), key))}
-        if len(values) == len(SERIES):
+        if {"millrace", "kafka"} <= values.keys():
             return values, unit
     return None
 
 
 def draw(runs: Runs, titles: Mapping[str, str]) -> str:
-    """One row for each workload in `titles` that both servers ran."""
+    """One row for each workload in `titles` that both Millrace and Kafka ran at their defaults."""
     workloads = [name for name in titles if name in runs and figures(runs, name, PANELS[0])]
     height = HEADER_HEIGHT + ROW_HEIGHT * len(workloads) + MARGIN // 2
     parts = [
@@ -73,7 +83,7 @@ def draw(runs: Runs, titles: Mapping[str, str]) -> str:
         f'<rect class="background" width="{WIDTH}" height="{height}" rx="6"/>',
     ]
     for index, (server, title) in enumerate(SERIES.items()):
-        x = MARGIN + index * 160
+        x = MARGIN + index * 180
         parts += [bar(x, MARGIN, BAR_HEIGHT, server), text(x + BAR_HEIGHT + 6, MARGIN + BAR_HEIGHT - 2, title)]
     for row, workload in enumerate(workloads):
         parts.append(text(MARGIN, HEADER_HEIGHT + row * ROW_HEIGHT + BAR_HEIGHT + 5, titles[workload]))

@@ -1,4 +1,5 @@
-"""The block device under the temporary directory, where all servers store their data: its write counters, and a limit on its writes."""
+"""The block device under the temporary directory, where all servers store their data: its write counters, a limit on its writes,
+and a model of a slower one."""
 
 import contextlib
 import os
@@ -6,13 +7,18 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
+from unittest import mock
 
+from faulty_disk import CloudDisk
 from slow_disk import Throttle
+
+from driver import cgroups
 
 # The baseline performance of a general-purpose cloud volume.
 WRITES_PER_SECOND_MAX = 3000
 BYTES_PER_SECOND_MAX = 125_000_000
 SECTOR_BYTES = 512
+MODELLED_MEBIBYTES = 16_384
 
 
 class Writes(NamedTuple):
@@ -57,6 +63,14 @@ def obstacle(needs_limit: bool) -> str | None:
         return f"cannot limit the disk with a cgroup: {error}; run as root, or choose other benchmarks with --only"
 
 
+@contextlib.contextmanager
+def modelled(path: Path, latency_ms: int) -> Iterator[None]:
+    """Puts the temporary directory on a device with this latency for each request. Needs root."""
+    with CloudDisk(path, MODELLED_MEBIBYTES) as device, mock.patch.object(tempfile, "tempdir", str(path)):
+        device.latency.seconds = latency_ms / 1000
+        yield
+
+
 def limits_page_cache() -> bool:
     """cgroup v1 limits only what a process writes directly or flushes itself, and not the kernel's write-back."""
     return not Path("/sys/fs/cgroup/blkio").is_dir()
@@ -74,7 +88,7 @@ def limited(pids: list[int]) -> Iterator[None]:
         finally:
             for pid in pids:
                 with contextlib.suppress(ProcessLookupError):
-                    (own_cgroup(throttle) / "cgroup.procs").write_text(str(pid))
+                    (cgroups.own("blkio") / "cgroup.procs").write_text(str(pid))
             set_limits(throttle, None, None)
 
 
@@ -84,11 +98,3 @@ def set_limits(throttle: Throttle, writes_per_second: int | None, bytes_per_seco
         (throttle.group / "blkio.throttle.write_iops_device").write_text(f"{throttle.device} {writes_per_second or 0}")
     else:
         (throttle.group / "io.max").write_text(f"{throttle.device} wiops={writes_per_second or 'max'}")
-
-
-def own_cgroup(throttle: Throttle) -> Path:
-    """The cgroup of this process, in which the servers started."""
-    wanted = "blkio" if throttle.is_v1 else ""
-    entries = (line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines())
-    path = next(path for _, controllers, path in entries if wanted in controllers.split(","))
-    return Path(throttle.group.parent, path.lstrip("/"))

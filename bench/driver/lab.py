@@ -68,14 +68,32 @@ class Lab:
         # One for each start of Kafka.
         self.warm_ups: list[dict[str, Any]] = []
         self.stack = contextlib.ExitStack()
+        # What `provide_for` last set up. `device` unmounts the modelled device.
+        self.broker_shards: int | None = None
+        self.device_ms = 0
+        self.device = contextlib.ExitStack()
 
     def __enter__(self) -> Self:
         self.stack.enter_context(host.on_cores(host.CLIENT_CORES))
         self.scratch = Path(self.stack.enter_context(tempfile.TemporaryDirectory(prefix="millrace-bench-")))
+        self.stack.push(self.device)
         return self
 
     def __exit__(self, *failure: Any) -> None:
         self.stack.__exit__(*failure)
+
+    def provide_for(self, workload: Workload) -> None:
+        """Servers that start from now on get its shards and its device. Others are stopped."""
+        if workload.shards != self.broker_shards:
+            self.stop_all_but(name for name in SERVERS if not is_millrace(name))
+            self.broker_shards = workload.shards
+        if workload.device_ms != self.device_ms:
+            self.stop_all_but([])
+            self.device.close()
+            self.device_ms = workload.device_ms
+            if workload.device_ms:
+                with host.on_cores(self.cores):
+                    self.device.enter_context(disk.modelled(self.scratch / "device", workload.device_ms))
 
     def server(self, name: str, brokers: int = 1) -> Server:
         """The running server of this name, which is started first if necessary."""
@@ -123,6 +141,8 @@ class Lab:
             if process.startswith("floor"):
                 return Floor(stack, port, self.options.floor if process == "floor-external" else None)
             environment = self.millrace_environment(stack, port)
+            if self.broker_shards:
+                environment["MILLRACE_SHARDS"] = str(self.broker_shards)
             if process == "baseline":
                 environment["MILLRACE_BIN"] = str(self.options.baseline)
             if "millrace-epoll" in (self.options.server or []):

@@ -6,6 +6,7 @@ from typing import NamedTuple
 from driver.options import unique
 from driver.report import number
 from driver.rounds import Run, Runs, median
+from driver.workloads import PIPELINED, capped
 
 CPU, RATE = "cpu_seconds_per_gigabyte", "megabytes_per_second"
 # The name of each figure, and whether more is better.
@@ -78,7 +79,7 @@ DEFAULT_RATIOS = [
     Ratio("quiet-5000", CPU, 2, other_workload="quiet-1"),
     Ratio("idle-5000", "broker_core_percent", 2),
     Ratio("keyed-1000", CPU, 1.7, "floor"),
-    Ratio("keyed-1000-consumed", CPU, 0.45, "baseline"),
+    Ratio("keyed-1000-consumed", "p50_ms", 1, "baseline"),
     Ratio("keyed-1000-peak", RATE, 2.5, "kafka"),
     Ratio("keyed-1000-peak", CPU, 3.5, "floor"),
     Ratio("keyed-100-peak", RATE, 1.15, "kafka"),
@@ -90,10 +91,10 @@ DEFAULT_RATIOS = [
     Ratio("perf-test-8", RATE, 1.1, "kafka"),
     Ratio("perf-test-8", RATE, 0.9, "floor"),
     Ratio("backlog-8", RATE, 1, "kafka"),
-    Ratio("keyed-100-replicated-consumed", "p50_ms", 0.65, "baseline"),
+    Ratio("backlog-8-cold", CPU, 1, "kafka"),
+    Ratio("keyed-100-replicated-consumed", "p50_ms", 1, "baseline"),
     Ratio("keyed-10000", "p99_ms", 3, other_workload="keyed-1000"),
-    Ratio("transactions-java-1", "cpu_micros", 0.5, "baseline"),
-    Ratio("transactions-librdkafka-1", "cpu_micros", 0.5, "baseline"),
+    *(Ratio(f"transactions-{client}-{count}", "per_second", 2, "kafka-flushed") for client in ("java", "librdkafka") for count in (1, 32)),
     Ratio("transactions-java-32", "per_second", 1.5, "kafka"),
     Ratio("transactions-librdkafka-32", "per_second", 1.5, "kafka"),
 ]
@@ -102,6 +103,10 @@ EXTENDED_RATIOS = [
     Ratio("keyed-1000-limited-peak", RATE, 0.95, "baseline"),
     Ratio("restart-1000", "restart_seconds", 5),
     Ratio("restart-10000", "restart_seconds", 5),
+    Ratio("latency-1", "p50_ms", 1, "baseline"),
+    Ratio("latency-100", "p50_ms", 1, "baseline"),
+    Ratio("perf-test-8-1ms", RATE, 2, "baseline"),
+    *(Ratio(capped(workload).name, RATE, 2, "kafka") for workload in PIPELINED),
 ]
 RATIOS = DEFAULT_RATIOS + EXTENDED_RATIOS
 

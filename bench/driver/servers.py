@@ -113,6 +113,10 @@ class Server:
     def has_files(self, topic: str) -> bool:
         return False
 
+    def empty_cache(self) -> None:
+        """Afterwards all records of the topic come from the disk. They must be synced."""
+        raise NotImplementedError
+
     def wait_until_calm(self) -> None:
         deadline = time.monotonic() + self.calm_seconds_max
         while time.monotonic() < deadline:
@@ -143,8 +147,18 @@ class Millrace(Server):
         if "LLVM_PROFILE_FILE" not in os.environ:
             os.kill(self.cluster.pid("broker", number), signal.SIGKILL)
             return
+        self.shut_down(number)
+
+    def shut_down(self, number: int) -> None:
         os.kill(self.cluster.pid("broker", number), signal.SIGTERM)
-        wait_until(lambda: not self.cluster.is_running("broker", number), "the broker to write its profile", 120, 0.1)
+        wait_until(lambda: not self.cluster.is_running("broker", number), "the broker to shut down", 120, 0.1)
+
+    def empty_cache(self) -> None:
+        """The tail does not outlast a clean stop."""
+        for number in range(1, self.brokers + 1):
+            self.shut_down(number)
+            with self.launching():
+                self.cluster.start("broker", number)
 
     def stop(self, _: object, failure: BaseException | None, __: object) -> None:
         if isinstance(failure, Exception):
@@ -202,6 +216,11 @@ class Kafka(Server):
 
     def has_files(self, topic: str) -> bool:
         return any(any(node.data.glob(f"log/{topic}-*")) for node in self.nodes)
+
+    def empty_cache(self) -> None:
+        for path in (path for node in self.nodes for path in node.data.glob(f"log/{self.topic_name}-*/*.log")):
+            with path.open("rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     def reconfigure(self, configs: dict[str, str]) -> bool:
         """Changes `flush.messages` in place, because Kafka takes minutes to replace a topic of 10,000 partitions."""

@@ -12,6 +12,8 @@ RECORD_BYTES = 1000
 FIXED_RATE = 10_000
 KEYED_PRODUCERS = 4
 PEAK_BUFFERED_RECORDS = 5000
+# Small enough that each server, and not its client or the disk, limits the rate.
+CAPPED_CORE_PERCENT = 15
 
 Client = Literal["franz-go", "java", "librdkafka", "sarama"]
 Kind = Literal["produce", "end-to-end", "backlog", "idle", "restart", "perf-test", "transactions", "generated"]
@@ -38,6 +40,14 @@ class Workload:
     replicas: int = 1
     # Whether the disk is limited like a cloud volume.
     limited: bool = False
+    # The latency of a modelled device, or 0 for the host's disk.
+    device_ms: int = 0
+    # The share of their core that the servers get, or None for all of it.
+    core_percent: int | None = None
+    # Of each Millrace broker, or None for one for each of its cores.
+    shards: int | None = None
+    # Whether a backlog is dropped from the server's cache before it is read.
+    cold: bool = False
     # Whether the load is so low that write-back starts only when records are old. Runs then wait for that steady state.
     settles: bool = False
     # For the kind `generated`: the arguments of `millrace-bench`, and those of a second one that loads the server meanwhile.
@@ -68,6 +78,28 @@ def bulk(partitions: int) -> Workload:
 
 def consumed(workload: Workload) -> Workload:
     return replace(workload, name=f"{workload.name}-consumed", title=f"{workload.title}, with a consumer", kind="end-to-end")
+
+
+def capped(workload: Workload) -> Workload:
+    title = f"{workload.title}, {CAPPED_CORE_PERCENT}% of a core"
+    return replace(workload, name=f"{workload.name}-capped", title=title, core_percent=CAPPED_CORE_PERCENT)
+
+
+def uncapped(workload: Workload) -> Workload:
+    return WORKLOADS[workload.name.removesuffix("-capped")] if workload.core_percent else workload
+
+
+def on_slow_device(workload: Workload) -> Workload:
+    return replace(workload, name=f"{workload.name}-1ms", title=f"{workload.title}, 1 ms device", device_ms=1)
+
+
+def with_shards(workload: Workload, shards: int) -> Workload:
+    return replace(workload, name=f"{workload.name}-{shards}-shards", title=f"{workload.title}, {shards} shards", shards=shards)
+
+
+def perf_test(partitions: int) -> Workload:
+    title = f"kafka-producer-perf-test, {partitions} partition{'s' * (partitions > 1)}"
+    return Workload(f"perf-test-{partitions}", title, partitions, "perf-test", "java")
 
 
 def quiet(partitions: int) -> Workload:
@@ -101,6 +133,8 @@ MANY_GROUPS = "--groups 1000 --partitions 10 --connections 200"
 ONE_GROUP = "--groups 1 --partitions 1 --connections 1 --commits-per-second 50"
 LARGE_COMMITS = "--groups 50 --partitions 1000 --connections 50 --in-flight 1"
 SMALL_COMMITS = "--groups 100 --partitions 10 --connections 8 --in-flight 100"
+LIBRDKAFKA_PEAK = Workload("librdkafka-100-peak", "Keyed, 100 partitions, librdkafka, peak", 100, client="librdkafka", keyed=True)
+PIPELINED = [keyed(1000, peak=True), keyed(100, peak=True), LIBRDKAFKA_PEAK, bulk(8), perf_test(1), perf_test(8)]
 
 # In the order in which they run. Those that are compared with each other are adjacent, and so are those that need Kafka.
 WORKLOADS = {
@@ -109,14 +143,11 @@ WORKLOADS = {
         keyed(10_000),
         keyed(1000),
         consumed(keyed(1000)),
-        keyed(1000, peak=True),
-        keyed(100, peak=True),
-        Workload("librdkafka-100-peak", "Keyed, 100 partitions, librdkafka, peak", 100, client="librdkafka", keyed=True),
+        *PIPELINED,
+        *map(capped, PIPELINED),
         replace(keyed(100), name="lz4-100", title="Keyed LZ4, 100 partitions, 18 MB/s", codec="lz4", record_bytes=300, rate=60_000),
-        bulk(8),
         Workload("backlog-8", "Reading a backlog, 8 partitions", 8, "backlog"),
-        Workload("perf-test-1", "kafka-producer-perf-test, 1 partition", 1, "perf-test", "java"),
-        Workload("perf-test-8", "kafka-producer-perf-test, 8 partitions", 8, "perf-test", "java"),
+        Workload("backlog-8-cold", "Reading a backlog, 8 partitions, cold cache", 8, "backlog", cold=True),
         transactions("librdkafka", 32),
         transactions("java", 32),
         transactions("librdkafka", 1),
@@ -138,9 +169,21 @@ WORKLOADS = {
         keyed(1000, "limited", peak=True),
         restart(1000),
         restart(10_000),
+        with_shards(keyed(100, peak=True), 16),
+        on_slow_device(perf_test(8)),
+        on_slow_device(transactions("librdkafka", 1)),
         consumed(keyed(100, "replicated")),
     ]
 }
+
+# The rows of docs/concepts/performance.md.
+PAGE = [
+    *(it.name for it in WORKLOADS.values() if it in PIPELINED or it.core_percent or it.shards or it.device_ms or it.kind == "backlog"),
+    *(transactions(client, producers).name for client in ("librdkafka", "java") for producers in (32, 1)),
+    "keyed-1000-consumed",
+    "latency-1",
+    "latency-100",
+]
 
 KEYED_DEFAULTS = [
     *(keyed(count, variant, peak) for count in (100, 1000, 10_000) for variant in (None, "limited") for peak in (False, True)),

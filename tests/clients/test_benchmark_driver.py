@@ -7,15 +7,16 @@ import subprocess
 import sys
 from xml.etree import ElementTree
 
+import faulty_disk
 import pytest
 from cluster import ROOT, SCRIPTS
 
 sys.path[:0] = [str(ROOT / "bench"), str(ROOT / "tests/conformance"), str(ROOT / "tests")]
 
-from driver import baseline, disk, host, ratios, rounds, warm_up, workloads  # noqa: E402
+from driver import baseline, cgroups, disk, host, ratios, rounds, warm_up, workloads  # noqa: E402
 from driver.__main__ import suite_of  # noqa: E402
 from driver.clients import franz  # noqa: E402
-from driver.suites import instructions, table_page  # noqa: E402
+from driver.suites import instructions, table, table_page  # noqa: E402
 
 # Every flag that a release has accepted, by mode.
 RELEASED_ARGUMENTS = {
@@ -35,6 +36,8 @@ RELEASED_ARGUMENTS = {
 @pytest.fixture(autouse=True)
 def capable_host(monkeypatch):
     monkeypatch.setattr(disk, "obstacle", lambda _: None)
+    monkeypatch.setattr(cgroups, "cpu_obstacle", lambda: None)
+    monkeypatch.setattr(faulty_disk, "missing", lambda: None)
     monkeypatch.setattr(host, "CORES", [0, 1])
 
 
@@ -92,6 +95,26 @@ def test_a_row_brings_its_reference_and_servers_run_only_what_they_support(progr
     assert plan("--only", "keyed-1000-consumed") == {"keyed-1000-consumed": ["millrace"]}, "there is no baseline"
     chosen = plan("--only", "bulk-8", "--only", "backlog-8", "--server", "floor", "--floor", programs / "millrace-broker")
     assert chosen == {"bulk-8": ["floor", "floor-external"]}
+
+
+def test_the_page_has_both_equal_comparisons_in_every_row_that_writes(programs):
+    planned = plan("--page", "--baseline", programs)
+    assert planned.keys() == set(workloads.PAGE) >= {"perf-test-8-1ms", "keyed-100-peak-16-shards", "bulk-8-capped"}
+    assert planned["bulk-8"] == ["millrace", "kafka-flushed", "millrace-cached", "kafka"]
+    assert planned["perf-test-8-1ms"] == [*planned["bulk-8"], "baseline"]
+    assert planned["backlog-8-cold"] == ["millrace", "kafka"]
+
+
+def test_a_capped_row_adds_no_load_to_the_warm_up():
+    names = ["perf-test-8", "perf-test-8-capped", "perf-test-1-capped"]
+    assert [it.name for it in table.warm_up_workloads([*map(workloads.parse, names)])] == ["perf-test-8", "perf-test-1"]
+
+
+def test_a_rate_is_marked_unless_the_server_used_its_share_of_the_core():
+    results = suite_of(["--table", "--only", "bulk-8", "--only", "bulk-8-capped"]).results()
+    runs = {"millrace": [{ratios.RATE: 300.0, ratios.CPU: 0.5, "server_cores": 0.15}], "kafka": [{"error": "failed"}]}
+    results["runs"] = {"bulk-8": runs, "bulk-8-capped": runs}
+    assert [row[1:] for row in table_page.comparison_rows(results)] == [["300\\*; 0.50", "", "", ""], ["300; 0.50", "", "", ""]]
 
 
 def test_every_other_round_is_reversed():

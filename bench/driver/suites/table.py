@@ -8,9 +8,10 @@ from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
 
+import faulty_disk
 import real
 
-from driver import disk, host, ratios, report, workloads
+from driver import cgroups, chart, disk, host, ratios, report, workloads
 from driver.lab import SERVERS, is_kafka, is_millrace, supports
 from driver.options import Parser, unique
 from driver.rounds import Run
@@ -32,15 +33,32 @@ PROGRESS_COLUMNS = table_page.COLUMNS | {"Broker % of a core": "broker_core_perc
 Plan = dict[Workload, list[str]]
 
 
+def page_servers(workload: Workload, needed: list[str]) -> list[str]:
+    """Durability makes no difference to reading."""
+    names = ["millrace", "kafka"] if workload.kind == "backlog" else list(chart.SERIES)
+    return names + ["baseline"] * ("baseline" in needed)
+
+
+def obstacle_to(plan: Plan) -> str | None:
+    obstacles = [
+        disk.obstacle(any(workload.limited for workload in plan)),
+        cgroups.cpu_obstacle() if any(workload.core_percent for workload in plan) else None,
+        faulty_disk.missing() if any(workload.device_ms for workload in plan) else None,
+    ]
+    return next(filter(None, obstacles), None)
+
+
 def plan_of(options: argparse.Namespace) -> Plan:
     chosen = {workload.name: workload for workload in options.only or []}
     defaults = [ratio.workload for ratio in (ratios.RATIOS if options.extended else ratios.DEFAULT_RATIOS)]
     kafka_also = KAFKA_ALSO + (KAFKA_ALSO_EXTENDED if options.extended else [])
-    needed = ratios.needed_servers(list(chosen) or unique(defaults + kafka_also))
+    needed = ratios.needed_servers(list(chosen) or (workloads.PAGE if options.page else unique(defaults + kafka_also)))
     plan: Plan = {}
     for workload in (workload for name, workload in (WORKLOADS | chosen).items() if name in needed):
         names = options.server or needed[workload.name] + ["kafka"] * (workload.name in kafka_also)
-        if options.baseline and (options.server or workload.name in chosen):
+        if options.page:
+            names = page_servers(workload, needed[workload.name])
+        elif options.baseline and (options.server or workload.name in chosen):
             names = [*names, "baseline"]
         if "floor" in names and options.floor:
             names = [*names, "floor-external"]
@@ -54,7 +72,7 @@ def warm_up_workloads(measured: Sequence[Workload]) -> list[Workload]:
     peak = workloads.keyed(WARM_UP_PARTITIONS, peak=True)
     small_requests = replace(workloads.consumed(workloads.keyed(WARM_UP_PARTITIONS)), linger_ms=0)
     loads = []
-    for workload in measured:
+    for workload in map(workloads.uncapped, measured):
         if workload.kind == "transactions":
             loads.append(workloads.transactions(workload.client, 32))
         elif workload.kind == "generated":
@@ -98,6 +116,7 @@ class Table(Suite):
         meaning = f"one of {', '.join(WORKLOADS)}, or {workloads.GRAMMAR}; may be repeated"
         add("--only", action="append", type=workloads.parse, metavar="ROW", help=meaning)
         add("--extended", action="store_true", help="add the limited disk, restarts, and Kafka at fixed rates and with one producer")
+        add("--page", action="store_true", help="the rows of the performance page, each with both equal comparisons; needs root")
         parser.servers([name for name in SERVERS if name not in ("baseline", "floor-external")])
         parser.baseline()
         add("--floor", type=executable, metavar="PROGRAM", help="also measure this floor, which is started as PROGRAM PORT FILE")
@@ -107,11 +126,13 @@ class Table(Suite):
         parser.number("--settle-seconds", 30, "time for write-back to start under a low load")
         add("--from", dest="results", type=results_file, metavar="JSON", help="measure nothing; make the table and chart from this file")
         options = parser.parse_args(arguments)
+        if options.page and (options.server or options.extended):
+            parser.error("--page chooses the rows and servers, so it cannot be combined with --server or --extended")
         options.plan = {} if options.results else plan_of(options)
         if not options.results:
             if not options.plan:
                 parser.error("none of these servers can run these workloads")
-            if obstacle := disk.obstacle(any(workload.limited for workload in options.plan)):
+            if obstacle := obstacle_to(options.plan):
                 parser.error(obstacle)
         return options
 
@@ -121,7 +142,7 @@ class Table(Suite):
             run = self.runner.load(kafka, workload, min(WARM_UP_RUN_SECONDS, self.options.seconds))
             return float(run.get("cpu_micros") or run["cpu_seconds_per_gigabyte"])
 
-        plan: Plan = self.options.plan
+        plan: Plan = {it: names for it, names in self.options.plan.items() if it.device_ms == self.lab.device_ms}
         loads = {}
         for name in filter(is_kafka, SERVERS):
             for workload in warm_up_workloads([it for it, names in plan.items() if name in names and it.brokers == kafka.brokers]):
@@ -134,6 +155,7 @@ class Table(Suite):
             report.progress(f"workload {index + 1} of {len(plan)}: {workload.title}")
             # An idle JVM uses CPU too.
             self.lab.stop_all_but(name for later, names in plan[index:] if later.brokers == workload.brokers for name in names)
+            self.lab.provide_for(workload)
             for server in self.lab.servers():
                 if not (workload.settles and server.topic and server.topic.partitions == workload.partitions):
                     server.drop_topic()

@@ -26,6 +26,30 @@ COLUMNS = {
 }
 
 
+def is_server_limited(runs: list[Run], workload: dict[str, Any]) -> bool:
+    cores = (workload.get("core_percent") or 100) / 100
+    return (median(runs, "server_cores") or 0) >= SATURATED_LOAD * cores
+
+
+def comparison_cell(runs: list[Run], workload: dict[str, Any]) -> str:
+    """The rate, or the latencies at a fixed rate, and the CPU cost. A star marks a peak rate that the server's CPU does not limit."""
+    is_commits = median(runs, "per_second") is not None
+    cost = report.number(median(runs, "cpu_micros" if is_commits else ratios.CPU))
+    if not cost:
+        return ""
+    if workload["rate"]:
+        return f"{report.number(median(runs, 'p50_ms'))}, {report.number(median(runs, 'p99_ms'))}; {cost}"
+    star = "" if is_server_limited(runs, workload) else "\\*"
+    return f"{report.number(median(runs, 'per_second' if is_commits else ratios.RATE))}{star}; {cost}"
+
+
+def comparison_rows(results: Results) -> Iterator[list[str]]:
+    for name, by_server in results["runs"].items():
+        if {"millrace", "kafka"} <= by_server.keys():
+            workload = results["workloads"][name]
+            yield [workload["title"], *(comparison_cell(by_server.get(server, []), workload) for server in chart.SERIES)]
+
+
 def notes(runs: list[Run], rate: int | None) -> str:
     found = {run["error"].splitlines()[0] for run in runs if run.get("error")}
     if (median(runs, "client_core_load") or 0) >= SATURATED_LOAD:
@@ -74,10 +98,12 @@ def markdown(results: Results) -> str:
         for server, runs in by_server.items()
     )
     changes = list(baseline_rows(results))
+    comparisons = list(comparison_rows(results))
     return "\n\n".join(
         [
             report.table(["Workload", "Millrace", "Result", "Rounds", "Target", "Status"], ratio_rows(results)),
             *([report.table(baseline.TITLES, changes)] if changes else []),
+            *([report.table(["Workload", *chart.SERIES.values()], comparisons)] if comparisons else []),
             report.table(["Workload", "Server", *COLUMNS, "Notes"], measurements),
             method(results),
         ]
@@ -85,5 +111,7 @@ def markdown(results: Results) -> str:
 
 
 def svg(results: Results) -> str:
-    """Workloads at a fixed rate are left out, because their throughput is given."""
-    return chart.draw(results["runs"], {name: it["title"] for name, it in results["workloads"].items() if not it["rate"]})
+    """Workloads at a fixed rate are left out, because their throughput is given. So are variants of the server or its host."""
+    left_out = ("rate", "core_percent", "device_ms", "shards")
+    titles = {name: it["title"] for name, it in results["workloads"].items() if not any(map(it.get, left_out))}
+    return chart.draw(results["runs"], titles)

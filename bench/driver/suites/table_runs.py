@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
-from driver import disk, workloads
+from driver import cgroups, disk, workloads
 from driver.clients import franz, generator, libraries, process, stock, transactional
 from driver.lab import Lab
 from driver.rounds import Run
@@ -28,8 +28,8 @@ PACED_RECORDS_PER_SECOND, PACED_STEADY_SECONDS = 30_000, 4.0
 # A journal at its largest size holds more than this under a steady load. One that cannot grow never does.
 RESTART_JOURNAL_BYTES_MIN = 144 << 20
 DRAINED_BYTES_MAX = 512 << 10
-# `kafka-producer-perf-test` sends a number of records. One core sends about this many each second.
-PERF_TEST_RECORDS_PER_SECOND = 250_000
+# `kafka-producer-perf-test` sends a number of records. A run of this many shows how many it needs.
+PERF_TEST_PROBE_RECORDS = 20_000
 # The tool's own JVM compiles for this many times the duration of a run first.
 PERF_TEST_WARM_UP_RUNS = 4
 BACKLOG_SECONDS_MAX = 120
@@ -88,6 +88,8 @@ class Runner:
         # Names of workloads and topics.
         self.started: set[tuple[str, str]] = set()
         self.perf_test_seconds = 0.0
+        # The last records per second, by workload, port and topic configs.
+        self.perf_test_rates: dict[tuple[Workload, int, str], float] = {}
 
     @functools.cached_property
     def java(self) -> stock.Java:
@@ -106,10 +108,14 @@ class Runner:
             # The warm-up had fewer partitions, and Kafka is slow on a new topic.
             self.load(server, workload, self.options.seconds)
         while workload.kind == "perf-test" and self.perf_test_seconds < PERF_TEST_WARM_UP_RUNS * self.options.seconds:
-            self.load(server, workload, self.options.seconds)
+            self.load(server, workloads.uncapped(workload), self.options.seconds)
         # What Kafka has left in the page cache would be written during this run.
         os.sync()
-        with disk.limited(server.broker_pids) if workload.limited else contextlib.nullcontext():
+        with contextlib.ExitStack() as limits:
+            if workload.limited:
+                limits.enter_context(disk.limited(server.broker_pids))
+            if workload.core_percent:
+                limits.enter_context(cgroups.cpu_limited(server.pids, workload.core_percent))
             return self.load(server, workload, self.options.seconds, self.options.lead_in_seconds) | journal_state(server)
 
     def load(self, server: Server, workload: Workload, seconds: float, lead_in_seconds: float = 0.1) -> Run:
@@ -121,13 +127,12 @@ class Runner:
             case "backlog":
                 franz.measure(server, franz.flags_of(workload), seconds)
                 os.sync()
+                if workload.cold:
+                    server.empty_cache()
                 server.wait_until_calm()
                 return franz.measure(server, {"mode": "fetch"}, BACKLOG_SECONDS_MAX)
             case "perf-test":
-                records = int(seconds * PERF_TEST_RECORDS_PER_SECOND)
-                run = stock.measure(server, records, functools.partial(self.java.produce, server, records))
-                self.perf_test_seconds += run["seconds"]
-                return run
+                return self.perf_test(server, workload, seconds)
             case "generated":
                 generate(server, workload.background or workload.arguments, lead_in_seconds)
                 return generated(server, workload, seconds)
@@ -136,6 +141,23 @@ class Runner:
                 return transactional.measure(server, workload, seconds, self.lab.scratch, min(lead_in_seconds, 10))
             case _:
                 return libraries.measure(server, workload, seconds, lead_in_seconds, self.lab.scratch)
+
+    def perf_test(self, server: Server, workload: Workload, seconds: float) -> Run:
+        """The run is timed whole. The tool's own rate counts the records that are buffered at the end
+        of its warm-up as time but not as records, which would flatter the faster server."""
+        assert server.topic
+        key = (workload, server.port, str(server.topic.configs))
+
+        def send(records: int) -> Run:
+            run = stock.measure(server, records, lambda: self.java.produce(server, records)._replace(records_per_second=None))
+            self.perf_test_seconds += run["seconds"]
+            self.perf_test_rates[key] = records / run["seconds"]
+            return run
+
+        if key not in self.perf_test_rates:
+            send(PERF_TEST_PROBE_RECORDS)
+            send(int(self.perf_test_rates[key]))
+        return send(int(seconds * self.perf_test_rates[key]))
 
     def is_first_run(self, server: Server, workload: Workload) -> bool:
         """True only the first time that it is asked for this workload and topic."""
