@@ -1,4 +1,4 @@
-"""Control groups of version 1 and 2, and a limit on the CPU time of servers."""
+"""Cgroups v1 and v2, and a limit on the CPU time of servers."""
 
 import contextlib
 import os
