@@ -1,4 +1,4 @@
-//! A client of a whole cluster. It needs only a bootstrap address, keeps one connection for each broker, and sends one request at a time.
+//! A client of a whole cluster. It needs only a bootstrap address, and keeps one connection for each broker.
 
 use crate::clock::now;
 use crate::connection::Monoio;
@@ -10,12 +10,12 @@ use crate::request::Request;
 use crate::settings::{Settings, protocol};
 use crate::transport::{self, Network, Transport};
 use anyhow::{Context, Result, anyhow};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 use wire::messages::{FindCoordinatorRequest, SaslHandshakeRequest};
-use wire::{ApiKey, EncodeError, ErrorCode};
+use wire::{ApiKey, EncodeError, ErrorCode, Reader, Writer};
 
 /// The time that a broker may take for a request. The connection waits longer than this.
 pub const REQUEST_TIMEOUT_MS: i32 = 15_000;
@@ -29,11 +29,17 @@ pub struct Client {
     /// The bootstrap addresses, then the brokers that metadata has named.
     pub(crate) addresses: Vec<String>,
     settings: Arc<Settings>,
-    /// Each with whether the broker has served a request that needs a login on a SASL listener.
-    connections: BTreeMap<String, (Box<dyn Transport>, bool)>,
+    /// The idle ones. A call that fails or is cancelled does not return its connection.
+    connections: RefCell<BTreeMap<String, Session>>,
     network: Box<dyn Network>,
     /// Whether transient errors are retried, which needs monoio's timer.
     pub(crate) retries: bool,
+}
+
+struct Session {
+    transport: Box<dyn Transport>,
+    /// Whether the broker has served a request that needs a login on a SASL listener.
+    is_admitted: bool,
 }
 
 /// Whose coordinator a request is for.
@@ -61,7 +67,7 @@ impl Client {
         Client {
             addresses: bootstrap,
             settings,
-            connections: BTreeMap::new(),
+            connections: RefCell::default(),
             network,
             retries: false,
         }
@@ -70,11 +76,14 @@ impl Client {
     /// The address of a reachable broker. The error names every address that was tried.
     async fn any_broker(&mut self) -> Result<String> {
         let mut addresses = self.addresses.clone();
-        addresses.sort_by_key(|address| !self.connections.contains_key(address));
+        addresses.sort_by_key(|address| !self.connections.get_mut().contains_key(address));
         let mut failure: Option<anyhow::Error> = None;
         for address in addresses {
-            match self.connection(&address).await {
-                Ok(_) => return Ok(address),
+            match self.take_session(&address).await {
+                Ok(session) => {
+                    self.return_session(&address, session);
+                    return Ok(address);
+                }
                 // Other brokers would reject the same settings, and count more failed logins.
                 Err(error) if !error.is::<Unreachable>() => return Err(error),
                 Err(error) => {
@@ -88,16 +97,24 @@ impl Client {
         Err(failure.unwrap_or_else(|| anyhow!("no broker address is known")))
     }
 
-    async fn connection(&mut self, address: &str) -> Result<&mut (Box<dyn Transport>, bool)> {
-        self.connections.retain(|_, (it, _)| !it.is_expiring());
-        match self.connections.entry(address.to_owned()) {
-            Entry::Occupied(entry) => Ok(entry.into_mut()),
-            Entry::Vacant(entry) => {
-                let opened = self.network.open(address, &self.settings).await;
-                let connection = opened.map_err(|error| connection_failure(address, error))?;
-                Ok(entry.insert((connection, self.settings.login.is_some())))
-            }
+    async fn take_session(&self, address: &str) -> Result<Session> {
+        let idle = {
+            let mut connections = self.connections.borrow_mut();
+            connections.retain(|_, it| !it.transport.is_expiring());
+            connections.remove(address)
+        };
+        if let Some(session) = idle {
+            return Ok(session);
         }
+        let opened = self.network.open(address, &self.settings).await;
+        Ok(Session {
+            transport: opened.map_err(|error| connection_failure(address, error))?,
+            is_admitted: self.settings.login.is_some(),
+        })
+    }
+
+    fn return_session(&self, address: &str, session: Session) {
+        (self.connections.borrow_mut()).insert(address.to_owned(), session);
     }
 
     /// Sends one request in the highest version that both sides support, and returns what `read` makes of the response.
@@ -107,29 +124,86 @@ impl Client {
         request: &R,
         read: impl FnOnce(R::Response<'_>) -> Result<T>,
     ) -> Result<T> {
-        let (connection, is_admitted) = self.connection(address).await?;
-        let version = connection.versions().agreed_at_most(R::API, R::VERSION_MAX);
-        let unsupported = Refusal(ErrorCode::UnsupportedVersion.code());
-        let version =
-            version.map_err(|why| anyhow::Error::new(unsupported).context(why.to_string()))?;
-        let mut error = match exchange(connection.as_mut(), request, version, read).await {
-            Ok(result) => {
-                *is_admitted = true;
-                return result.map_err(|error| name_permission(R::API, error));
-            }
-            Err(error) => error,
+        let mut read = Some(read);
+        let mut value = None;
+        let read_once = |_: usize, response: R::Response<'_>| {
+            value = read.take().map(|read| read(response)).transpose()?;
+            Ok(())
         };
-        let was_admitted = *is_admitted;
-        self.connections.remove(address);
-        if error.is::<EncodeError>() {
-            return Err(error);
+        self.pipeline(address, std::slice::from_ref(request), read_once)
+            .await?;
+        Ok(value.expect("a request should have a response"))
+    }
+
+    /// Sends all requests before it reads a response, so the responses must be small. `read` gets
+    /// each with the position of its request, also after it has failed. Returns the first error.
+    ///
+    /// Calls to several brokers may run at once.
+    pub async fn pipeline<R: Request>(
+        &self,
+        address: &str,
+        requests: &[R],
+        mut read: impl FnMut(usize, R::Response<'_>) -> Result<()>,
+    ) -> Result<()> {
+        let mut session = self.take_session(address).await?;
+        let versions = session.transport.versions();
+        let version = match versions.agreed_at_most(R::API, R::VERSION_MAX) {
+            Ok(version) => version,
+            Err(why) => {
+                let unsupported = Refusal(ErrorCode::UnsupportedVersion.code());
+                self.return_session(address, session);
+                return Err(anyhow::Error::new(unsupported).context(why.to_string()));
+            }
+        };
+        let transport = session.transport.as_mut();
+        let mut result = Ok(());
+        let exchanged = async {
+            let mut ids = Vec::new();
+            for request in requests {
+                let encode = |writer: &mut Writer<'_>| request.write(writer, version);
+                ids.push(transport::send(transport, R::API, version, encode).await?);
+            }
+            for (position, id) in ids.into_iter().enumerate() {
+                let decode = |reader: &mut Reader<'_>| {
+                    let response = R::read_response(reader, version).map_err(Into::into);
+                    let outcome = response.and_then(|it| read(position, it));
+                    if result.is_ok() {
+                        result = outcome;
+                    }
+                    Ok(())
+                };
+                transport::receive(transport, R::API, version, id, decode).await?;
+            }
+            anyhow::Ok(())
+        };
+        let exchanged = exchanged.await;
+        let result = result.map_err(|error| name_permission(R::API, error));
+        match exchanged {
+            Ok(()) => {
+                session.is_admitted = true;
+                self.return_session(address, session);
+                result
+            }
+            Err(error) => result.and(Err(self.explain_failure(address, session, error).await)),
         }
-        if !was_admitted
+    }
+
+    async fn explain_failure(
+        &self,
+        address: &str,
+        session: Session,
+        mut error: anyhow::Error,
+    ) -> anyhow::Error {
+        drop(session.transport);
+        if error.is::<EncodeError>() {
+            return error;
+        }
+        if !session.is_admitted
             && let Some(rejected) = missing_login(&*self.network, address, &self.settings).await
         {
             error = rejected.into();
         }
-        Err(connection_failure(address, error))
+        connection_failure(address, error)
     }
 
     /// Like `call`, for a request that any broker serves.
@@ -145,7 +219,10 @@ impl Client {
     /// The highest version of the API that a broker and this client both support.
     pub async fn agreed_version(&mut self, api: wire::ApiKey) -> Result<i16> {
         let address = self.any_broker().await?;
-        self.connection(&address).await?.0.versions().agreed(api)
+        let session = self.take_session(&address).await?;
+        let version = session.transport.versions().agreed(api);
+        self.return_session(&address, session);
+        version
     }
 
     /// Like `call`, sent to a coordinator and retried while that changes.
@@ -176,23 +253,6 @@ impl Client {
     }
 }
 
-/// The outer error is the connection's, and the inner one the response's.
-async fn exchange<R: Request, T>(
-    connection: &mut dyn Transport,
-    request: &R,
-    version: i16,
-    read: impl FnOnce(R::Response<'_>) -> Result<T>,
-) -> Result<Result<T>> {
-    let response = transport::call(
-        connection,
-        R::API,
-        version,
-        |writer| request.write(writer, version),
-        |reader| Ok((R::read_response(reader, version).map_err(Into::into)).and_then(read)),
-    );
-    response.await
-}
-
 /// A SASL listener closes the connection of a client that does not log in, and gives no reason. This asks whether it is one.
 async fn missing_login(
     network: &dyn Network,
@@ -208,10 +268,18 @@ async fn missing_login(
         SaslHandshakeRequest { mechanism: "" },
         SaslHandshakeRequest::VERSION_MAX,
     );
-    let offered = exchange(connection.as_mut(), &request, version, |it| {
-        Ok(offered_mechanisms(&it))
-    });
-    let offered = offered.await.ok()?.ok()??;
+    let offered = transport::call(
+        connection.as_mut(),
+        ApiKey::SaslHandshake,
+        version,
+        |writer| request.write(writer, version),
+        |reader| {
+            Ok(offered_mechanisms(&SaslHandshakeRequest::read_response(
+                reader, version,
+            )?))
+        },
+    );
+    let offered = offered.await.ok()??;
     Some(Rejected(format!(
         "the listener requires a login with one of {offered}; set security.protocol={} and sasl.mechanism in --command-config",
         protocol(settings.tls.is_some(), true)

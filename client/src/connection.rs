@@ -201,12 +201,13 @@ impl Transport for Connection {
         id
     }
 
-    fn exchange(&mut self, request: Vec<u8>) -> Pending<'_, &[u8]> {
-        let exchange = async move {
-            self.sender.send(request).await?;
-            self.frames.wait().await
-        };
-        Box::pin(async move { within(RESPONSE_TIME_MAX, exchange).await? })
+    fn send(&mut self, request: Vec<u8>) -> Pending<'_, ()> {
+        let sending = within(RESPONSE_TIME_MAX, self.sender.send(request));
+        Box::pin(async move { sending.await?.map(drop) })
+    }
+
+    fn receive(&mut self) -> Pending<'_, &[u8]> {
+        Box::pin(async move { within(RESPONSE_TIME_MAX, self.frames.wait()).await? })
     }
 }
 

@@ -28,8 +28,11 @@ pub trait Transport {
 
     fn next_correlation_id(&mut self) -> i32;
 
-    /// Sends a frame and returns the next one without its length prefix, within a time limit.
-    fn exchange(&mut self, request: Vec<u8>) -> Pending<'_, &[u8]>;
+    /// Sends a frame, within a time limit.
+    fn send(&mut self, request: Vec<u8>) -> Pending<'_, ()>;
+
+    /// Returns the next frame without its length prefix, within a time limit.
+    fn receive(&mut self) -> Pending<'_, &[u8]>;
 
     /// The last response is no longer needed.
     fn release(&mut self) {}
@@ -43,9 +46,34 @@ pub(crate) async fn call<R>(
     encode: impl FnOnce(&mut Writer<'_>) -> Result<(), EncodeError>,
     decode: impl FnOnce(&mut Reader<'_>) -> Result<R>,
 ) -> Result<R> {
-    let (id, mut request) = (transport.next_correlation_id(), Vec::new());
+    let id = send(transport, api, version, encode).await?;
+    receive(transport, api, version, id, decode).await
+}
+
+/// Returns the request's correlation id.
+pub(crate) async fn send(
+    transport: &mut dyn Transport,
+    api: ApiKey,
+    version: i16,
+    encode: impl FnOnce(&mut Writer<'_>) -> Result<(), EncodeError>,
+) -> Result<i32> {
+    let id = transport.next_correlation_id();
+    let mut request = Vec::new();
     encode_request(&mut request, api, version, id, encode)?;
-    let frame = transport.exchange(request).await;
+    let sent = transport.send(request).await;
+    sent.with_context(|| format!("{api:?} failed"))?;
+    Ok(id)
+}
+
+/// Reads the response to the oldest request in flight, whose correlation id is `id`.
+pub(crate) async fn receive<R>(
+    transport: &mut dyn Transport,
+    api: ApiKey,
+    version: i16,
+    id: i32,
+    decode: impl FnOnce(&mut Reader<'_>) -> Result<R>,
+) -> Result<R> {
+    let frame = transport.receive().await;
     let response = frame.and_then(|frame| decode(&mut response_body(frame, api, version, id)?));
     transport.release();
     response.with_context(|| format!("{api:?} failed"))

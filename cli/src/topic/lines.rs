@@ -1,6 +1,6 @@
 //! Splits stdin into the values that `millrace topic produce` sends.
 
-use super::producer::Producer;
+use super::accumulator::Appender;
 use super::template::Delimiter;
 use crate::input::decode_text;
 use anyhow::{Context, Result, ensure};
@@ -40,7 +40,7 @@ impl Lines {
     }
 
     /// The input up to the next delimiter, or `None` at its end.
-    pub(super) async fn next(&mut self, producer: &mut Producer<'_>) -> Result<Option<&[u8]>> {
+    pub(super) fn next(&mut self, appender: &Appender) -> Result<Option<&[u8]>> {
         let delimiter = self.delimiter.0.as_slice();
         let last_byte = *delimiter.last().expect("a delimiter should not be empty");
         let line = &mut self.line;
@@ -48,7 +48,7 @@ impl Lines {
         while !line.ends_with(delimiter) {
             // The next read may block, and the records so far must not wait for it.
             if !self.input.buffer().contains(&last_byte) {
-                producer.flush().await?;
+                appender.flush();
             }
             let mut limited = (&mut self.input).take((LINE_BYTES_MAX - line.len()) as u64);
             let length = limited

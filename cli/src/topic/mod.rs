@@ -1,6 +1,7 @@
 //! `millrace topic`: its subcommands and their dispatch.
 
 pub(crate) mod aborted;
+mod accumulator;
 mod admin;
 mod backlog;
 pub(crate) mod batches;

@@ -1,8 +1,9 @@
 //! `millrace topic produce`: turns the lines, delimited values or JSON of stdin into records.
 
+use super::accumulator::{Appender, NewRecord};
 use super::lines::Lines;
 use super::parse_separator;
-use super::producer::{NewRecord, Producer};
+use super::producer::Producer;
 use super::record_json::{self, Encoding, Evidence, JsonRecord};
 use super::template::Delimiter;
 use crate::output::{Format, counted};
@@ -18,7 +19,7 @@ const UNDECIDED_BYTES_MAX: usize = 4 << 20;
 
 type Headers<'a> = [(&'a [u8], Option<&'a [u8]>)];
 
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(super) struct Produce {
     /// The topic to write to; it must exist
     topic: String,
@@ -89,16 +90,16 @@ impl Produce {
     }
 
     /// The record of a JSON line, without the fields that are not kept.
-    fn decode(&self, line: &Value, producer: &Producer<'_>) -> Result<JsonRecord> {
+    fn decode(&self, line: &Value, appender: &Appender) -> Result<JsonRecord> {
         let mut record = record_json::decode(line, self.encoding.unwrap_or(Encoding::Text))?;
         if self.keep.contains(&Field::Partition) {
             let index = record.partition.context("`partition` must be a number")?;
             ensure!(
-                producer.has_partition(index),
+                appender.has_partition(index),
                 "the topic has no partition {index}"
             );
         } else {
-            record.partition = None;
+            record.partition = self.partition;
         }
         if self.keep.contains(&Field::Timestamp) {
             ensure!(
@@ -123,8 +124,18 @@ pub(super) async fn run(client: &mut Client, options: &Produce, format: Format) 
     );
     let topic = &options.topic;
     let compression = options.compression.into();
-    let mut producer = Producer::new(client, topic, options.partition, compression).await?;
-    let result = produce_lines(&mut producer, options).await;
+    let (mut producer, appender) = Producer::new(client, topic, compression).await?;
+    let highest = options.partition.unwrap_or(0);
+    ensure!(
+        appender.has_partition(highest),
+        "topic {topic} has no partition {highest}"
+    );
+    let options = options.clone();
+    let reader = appender.spawn(move |appender| append_lines(appender, &options))?;
+    // The lines before a bad one are written, so that the user can resume there. After a failed
+    // write the reader may be blocked, and ends with the process.
+    let result = producer.run().await;
+    let result = result.and_then(|()| reader.join().expect("the reader should not panic"));
     let records = producer.acknowledged();
     result.with_context(|| {
         format!("cannot produce to topic {topic} (records acknowledged so far: {records})")
@@ -135,34 +146,32 @@ pub(super) async fn run(client: &mut Client, options: &Produce, format: Format) 
     )
 }
 
-async fn produce_lines(producer: &mut Producer<'_>, options: &Produce) -> Result<()> {
+fn append_lines(appender: &Appender, options: &Produce) -> Result<()> {
     let headers = options.header.iter();
     let headers = headers.map(|(key, value)| (key.as_bytes(), Some(value.as_bytes())));
     let headers: Vec<_> = headers.collect();
     let mut lines = Lines::of_stdin(options.delimiter.as_ref(), options.binary)?;
     if options.input_format.is_some() {
-        let sent = produce_json(producer, options, &mut lines, &headers).await;
-        // With all earlier lines written, the user can resume at a bad one.
-        return producer.flush().await.and(sent);
+        return append_json(appender, options, &mut lines, &headers);
     }
-    while let Some(line) = lines.next(producer).await? {
+    while let Some(line) = lines.next(appender)? {
         let (key, value) = options.split(line);
         let record = NewRecord {
-            partition: None,
+            partition: options.partition,
             timestamp: None,
             key,
             value: Some(value).filter(|value| !(options.tombstone && value.is_empty())),
             headers: &headers,
         };
-        producer.send(record).await?;
+        appender.append(&record);
     }
-    producer.flush().await
+    Ok(())
 }
 
 /// A line that may be Base64 waits, with those after it, until another line shows that the input
 /// is text.
-async fn produce_json(
-    producer: &mut Producer<'_>,
+fn append_json(
+    appender: &Appender,
     options: &Produce,
     lines: &mut Lines,
     headers: &Headers<'_>,
@@ -172,7 +181,7 @@ async fn produce_json(
     let mut waiting_bytes = 0;
     let mut number = 0_u64;
     while waiting_bytes < UNDECIDED_BYTES_MAX
-        && let Some(line) = lines.next(producer).await?
+        && let Some(line) = lines.next(appender)?
     {
         number += 1;
         if line.trim_ascii().is_empty() {
@@ -191,9 +200,9 @@ async fn produce_json(
         }
         waiting_bytes = 0;
         for (number, parsed) in waiting.drain(..) {
-            let record = options.decode(&parsed, producer);
+            let record = options.decode(&parsed, appender);
             let record = record.with_context(|| format!("line {number}"))?;
-            send_json(producer, &record, headers).await?;
+            append_json_record(appender, &record, headers);
         }
     }
     if let Some((number, _)) = waiting.first() {
@@ -205,11 +214,7 @@ async fn produce_json(
     Ok(())
 }
 
-async fn send_json(
-    producer: &mut Producer<'_>,
-    record: &JsonRecord,
-    more_headers: &Headers<'_>,
-) -> Result<()> {
+fn append_json_record(appender: &Appender, record: &JsonRecord, more_headers: &Headers<'_>) {
     let headers = record
         .headers
         .iter()
@@ -222,5 +227,5 @@ async fn send_json(
         value: record.value.as_deref(),
         headers: &headers,
     };
-    producer.send(record).await
+    appender.append(&record);
 }

@@ -1,23 +1,28 @@
-//! An idempotent producer for one topic. It has at most one batch in flight for each partition, so a retry cannot reorder records.
+//! An idempotent producer for one topic. It sends what the accumulator holds to all leaders at
+//! once, with several requests in flight to each.
 
-use super::partitioner::partition_of;
+use super::accumulator::{Accumulator, Appender, OpenBatches};
 use anyhow::{Context, Result, ensure};
 use bench::idempotence::{ProducerId, sequence_after};
-use kafka_client::clock::wall_clock_ms;
+use futures::future::join_all;
 use kafka_client::configs::Resource;
-use kafka_client::error::{check, is_denied, name_permission};
+use kafka_client::error::{check, is_denied};
 use kafka_client::metadata::Metadata;
 use kafka_client::{Client, REQUEST_TIMEOUT_MS, retry};
-use rand::seq::IteratorRandom;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use wire::messages::init_producer_id::InitProducerIdRequest;
-use wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use wire::{ApiKey, Array, BATCH_HEADER_BYTES, BatchBuilder, Compression, ErrorCode, Records};
+use wire::messages::produce::{
+    PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData,
+};
+use wire::{Array, Compression, ErrorCode, Records};
 
-const PENDING_BYTES_MAX: usize = 256 << 10;
-/// Upper bounds for the lengths, deltas and attributes around a record and a header.
-const RECORD_OVERHEAD_BYTES: usize = 36;
-const HEADER_OVERHEAD_BYTES: usize = 10;
+/// A request is larger only if its one batch is.
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+/// Well below the number of partitions that a broker accepts in one request.
+const REQUEST_BATCHES_MAX: usize = 5_000;
+/// The assumption about `max.message.bytes` if the topic's configs cannot be read.
+const UNKNOWN_MESSAGE_BYTES_MAX: usize = 256 << 10;
 const ACKS_ALL: i16 = -1;
 
 pub(super) struct Producer<'a> {
@@ -25,47 +30,44 @@ pub(super) struct Producer<'a> {
     topic: &'a str,
     /// `None` after a failure, until it is fetched again.
     metadata: Option<Metadata>,
-    partitions: i32,
-    fixed_partition: Option<i32>,
-    /// Where records without a key go. It changes after each flush.
-    sticky_partition: i32,
+    accumulator: Arc<Accumulator>,
     compression: Compression,
     id: ProducerId,
-    sequences: BTreeMap<i32, i32>,
-    /// For each partition, its batch and the number of records in it.
-    pending: BTreeMap<i32, (BatchBuilder, i32)>,
-    pending_bytes: usize,
-    pending_bytes_max: usize,
+    partitions: Vec<Partition>,
+    /// The partitions with batches that are not acknowledged.
+    unfinished: BTreeSet<i32>,
     acknowledged: u64,
 }
 
-pub(super) struct NewRecord<'a> {
-    /// `None` leaves the choice to the producer.
-    pub(super) partition: Option<i32>,
-    /// `None` is the current time.
-    pub(super) timestamp: Option<i64>,
-    pub(super) key: Option<&'a [u8]>,
-    pub(super) value: Option<&'a [u8]>,
-    pub(super) headers: &'a [(&'a [u8], Option<&'a [u8]>)],
+#[derive(Default)]
+struct Partition {
+    next_sequence: i32,
+    unacknowledged: VecDeque<Batch>,
+    /// Until then the broker may accept any sequence, so a second batch could overtake the first.
+    is_known_to_broker: bool,
 }
 
-/// For each partition, an encoded batch and the number of records in it.
-type Batches = BTreeMap<i32, (Vec<u8>, i32)>;
+struct Batch {
+    bytes: Vec<u8>,
+    records: i32,
+}
+
+/// What one leader has acknowledged.
+struct Delivery {
+    /// For each partition, how many of its batches, without a gap.
+    acknowledged: BTreeMap<i32, usize>,
+    /// The first error. The batches after a failed one fail because of it.
+    result: Result<()>,
+}
 
 impl<'a> Producer<'a> {
     pub(super) async fn new(
         client: &'a mut Client,
         topic: &'a str,
-        fixed_partition: Option<i32>,
         compression: Compression,
-    ) -> Result<Self> {
+    ) -> Result<(Self, Appender)> {
         let metadata = retry(async || client.metadata(Some(&[topic])).await).await?;
-        let partitions = i32::try_from(metadata.topic(topic)?.len())?;
-        let highest = fixed_partition.unwrap_or(0);
-        ensure!(
-            highest < partitions,
-            "topic {topic} has no partition {highest}"
-        );
+        let count = metadata.topic(topic)?.len();
         let configs = match client.configs(Resource::Topic(topic)).await {
             // A producer's ACLs need not include DescribeConfigs.
             Err(error) if is_denied(&error) => Vec::new(),
@@ -75,153 +77,184 @@ impl<'a> Producer<'a> {
         let limit = limit.and_then(|config| config.value.as_ref()?.parse::<usize>().ok());
         let id = retry(async || init_producer_id(client).await).await;
         let id = id.context("cannot get a producer id")?;
-        let mut producer = Producer {
+        let accumulator = Arc::new(Accumulator::new(
+            i32::try_from(count)?,
+            available(&metadata, topic, count),
+            limit.unwrap_or(UNKNOWN_MESSAGE_BYTES_MAX),
+        ));
+        let appender = Appender(Arc::clone(&accumulator));
+        let producer = Producer {
             client,
             topic,
             metadata: Some(metadata),
-            partitions,
-            fixed_partition,
-            sticky_partition: 0,
+            accumulator,
             compression,
             id,
-            sequences: BTreeMap::new(),
-            pending: BTreeMap::new(),
-            pending_bytes: 0,
-            pending_bytes_max: limit.unwrap_or(usize::MAX).min(PENDING_BYTES_MAX),
+            partitions: Vec::from_iter((0..count).map(|_| Partition::default())),
+            unfinished: BTreeSet::new(),
             acknowledged: 0,
         };
-        producer.choose_sticky_partition();
-        Ok(producer)
-    }
-
-    pub(super) fn has_partition(&self, index: i32) -> bool {
-        (0..self.partitions).contains(&index)
+        Ok((producer, appender))
     }
 
     pub(super) fn acknowledged(&self) -> u64 {
         self.acknowledged
     }
 
-    /// Adds a record to its partition's batch. Flushes first if a batch could grow beyond the topic's limit.
-    pub(super) async fn send(&mut self, record: NewRecord<'_>) -> Result<()> {
-        let NewRecord {
-            key,
-            value,
-            headers,
-            ..
-        } = record;
-        let mut bytes = RECORD_OVERHEAD_BYTES + key.map_or(0, <[u8]>::len);
-        bytes += value.map_or(0, <[u8]>::len);
-        for (name, value) in headers {
-            bytes += HEADER_OVERHEAD_BYTES + name.len() + value.map_or(0, <[u8]>::len);
+    /// Returns when the appender is dropped and every record is acknowledged.
+    pub(super) async fn run(&mut self) -> Result<()> {
+        // Blocking is harmless, because this thread has no request in flight meanwhile.
+        while let Some(batches) = self.accumulator.drain() {
+            self.encode(batches)?;
+            while !self.unfinished.is_empty() {
+                retry(async || self.deliver().await).await?;
+            }
         }
-        if BATCH_HEADER_BYTES + self.pending_bytes + bytes > self.pending_bytes_max {
-            self.flush().await?;
-        }
-        let by_key = key.map(|key| partition_of(key, self.partitions));
-        let partition = self.fixed_partition.or(record.partition).or(by_key);
-        let partition = partition.unwrap_or(self.sticky_partition);
-        let timestamp = record.timestamp.unwrap_or_else(wall_clock_ms);
-        let entry = self.pending.entry(partition);
-        let (builder, count) = entry.or_insert_with(|| (BatchBuilder::new(timestamp), 0));
-        builder.record_with_headers(timestamp, key, value, headers);
-        *count += 1;
-        self.pending_bytes += bytes;
         Ok(())
     }
 
-    /// Returns when every pending record is acknowledged.
-    pub(super) async fn flush(&mut self) -> Result<()> {
-        if self.pending.is_empty() {
-            return Ok(());
+    fn encode(&mut self, batches: OpenBatches) -> Result<()> {
+        for (index, batches) in batches {
+            let partition = &mut self.partitions[index as usize];
+            for mut batch in batches {
+                let builder = &mut batch.builder;
+                builder.producer(self.id.id, self.id.epoch, partition.next_sequence);
+                partition.next_sequence = sequence_after(partition.next_sequence, batch.records);
+                let payload = bench::codec::compress(self.compression, builder.records())?;
+                partition.unacknowledged.push_back(Batch {
+                    bytes: builder.build_compressed(self.compression, &payload),
+                    records: batch.records,
+                });
+            }
+            self.unfinished.insert(index);
         }
-        let mut batches = Batches::new();
-        for (partition, (mut builder, count)) in std::mem::take(&mut self.pending) {
-            let sequence = self.sequences.entry(partition).or_default();
-            builder.producer(self.id.id, self.id.epoch, *sequence);
-            *sequence = sequence_after(*sequence, count);
-            let payload = bench::codec::compress(self.compression, builder.records())?;
-            let batch = builder.build_compressed(self.compression, &payload);
-            batches.insert(partition, (batch, count));
-        }
-        self.pending_bytes = 0;
-        retry(async || self.deliver(&mut batches).await).await?;
-        self.choose_sticky_partition();
         Ok(())
     }
 
     /// Sends each leader its batches, and removes those that are acknowledged.
-    async fn deliver(&mut self, batches: &mut Batches) -> Result<()> {
+    async fn deliver(&mut self) -> Result<()> {
         let metadata = match self.metadata.take() {
             Some(metadata) => metadata,
-            None => self.client.metadata(Some(&[self.topic])).await?,
+            None => {
+                let metadata = self.client.metadata(Some(&[self.topic])).await?;
+                let available = available(&metadata, self.topic, self.partitions.len());
+                self.accumulator.set_available(available);
+                metadata
+            }
         };
         let mut by_leader: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
-        for &partition in batches.keys() {
-            let leader = metadata.leader(self.topic, partition)?;
-            by_leader.entry(leader).or_default().push(partition);
+        for &index in &self.unfinished {
+            let leader = metadata.leader(self.topic, index)?;
+            by_leader.entry(leader).or_default().push(index);
         }
-        for (leader, partitions) in by_leader {
-            let mut failure = Ok(());
-            for (partition, result) in self.request(leader, &partitions, batches).await? {
-                if result.is_err() {
-                    let result = result.map_err(|error| name_permission(ApiKey::Produce, error));
-                    failure = result.with_context(|| format!("partition {partition}"));
-                } else if let Some((_, count)) = batches.remove(&partition) {
-                    self.acknowledged += u64::from(count.unsigned_abs());
-                }
+        let deliveries = by_leader.iter().map(|it| self.deliver_to(it.0, it.1));
+        let mut result = Ok(());
+        for delivery in join_all(deliveries).await {
+            for (index, count) in delivery.acknowledged {
+                self.finish(index, count);
             }
-            failure?;
+            result = result.and(delivery.result);
         }
-        ensure!(batches.is_empty(), "a broker's response omits a partition");
-        self.metadata = Some(metadata);
-        Ok(())
+        self.metadata = result.is_ok().then_some(metadata);
+        result
     }
 
-    async fn request(
-        &mut self,
-        leader: &str,
-        partitions: &[i32],
-        batches: &Batches,
-    ) -> Result<Vec<(i32, Result<()>)>> {
-        let data = partitions.iter().map(|&index| PartitionProduceData {
-            index,
-            records: batches.get(&index).map(|it| Records::from_slice(&it.0)),
-        });
-        let data: Vec<_> = data.collect();
-        let topics = [TopicProduceData {
-            name: self.topic,
-            partition_data: Array::from(&data),
-            ..Default::default()
-        }];
-        let request = ProduceRequest {
+    fn finish(&mut self, index: i32, count: usize) {
+        let partition = &mut self.partitions[index as usize];
+        partition.is_known_to_broker |= count > 0;
+        for batch in partition.unacknowledged.drain(..count) {
+            self.acknowledged += u64::from(batch.records.unsigned_abs());
+        }
+        if partition.unacknowledged.is_empty() {
+            self.unfinished.remove(&index);
+        }
+    }
+
+    async fn deliver_to(&self, leader: &str, indexes: &[i32]) -> Delivery {
+        let contents = self.fill_requests(indexes);
+        let topics = Vec::from_iter(contents.iter().map(|data| {
+            [TopicProduceData {
+                name: self.topic,
+                partition_data: Array::from(data),
+                ..Default::default()
+            }]
+        }));
+        let requests = Vec::from_iter(topics.iter().map(|topics| ProduceRequest {
             transactional_id: None,
             acks: ACKS_ALL,
             timeout_ms: REQUEST_TIMEOUT_MS,
-            topic_data: Array::from(&topics),
+            topic_data: Array::from(topics),
+        }));
+        let mut acknowledged = BTreeMap::new();
+        let mut failed = BTreeSet::new();
+        let read = |position: usize, response: ProduceResponse<'_>| {
+            let mut outcomes = outcomes(&response);
+            let mut result = Ok(());
+            for PartitionProduceData { index, .. } in &contents[position] {
+                let outcome = outcomes.remove(index).context("the response omits it");
+                if let Err(error) = outcome.and_then(|it| it) {
+                    failed.insert(*index);
+                    result = result.and(Err(error.context(format!("partition {index}"))));
+                } else if !failed.contains(index) {
+                    *acknowledged.entry(*index).or_default() += 1;
+                }
+            }
+            result
         };
-        let response = self.client.call(leader, &request, |response| {
-            let topics = response.responses.iter();
-            let results = topics.flat_map(|topic| topic.partition_responses.iter());
-            let results = results.map(|it| match ErrorCode::from_i16(it.error_code) {
-                Some(ErrorCode::DuplicateSequenceNumber) => (it.index, Ok(())),
-                _ => (it.index, check(it.error_code, it.error_message)),
-            });
-            Ok(results.collect::<Vec<_>>())
-        });
-        response.await
+        let result = self.client.pipeline(leader, &requests, read).await;
+        Delivery {
+            acknowledged,
+            result,
+        }
     }
 
-    /// Prefers a partition that has a leader.
-    fn choose_sticky_partition(&mut self) {
-        let has_leader = |index: &i32| {
-            let metadata = self.metadata.as_ref();
-            metadata.is_some_and(|metadata| metadata.leader(self.topic, *index).is_ok())
-        };
-        let available = (0..self.partitions).filter(has_leader);
-        let chosen = available.choose(&mut rand::rng());
-        self.sticky_partition = chosen.unwrap_or(0);
+    /// The batches of each request: at most one of a partition, and each partition's in order.
+    fn fill_requests(&self, indexes: &[i32]) -> Vec<Vec<PartitionProduceData<'_>>> {
+        let mut requests: Vec<Vec<PartitionProduceData<'_>>> = Vec::new();
+        for position in 0.. {
+            let batches = indexes.iter().filter_map(|&index| {
+                let partition = &self.partitions[index as usize];
+                let batch = partition.unacknowledged.get(position)?;
+                (position == 0 || partition.is_known_to_broker).then_some((index, batch))
+            });
+            let mut request = Vec::new();
+            let mut bytes = 0;
+            for (index, batch) in batches {
+                bytes += batch.bytes.len();
+                let is_full = bytes > REQUEST_BYTES_MAX || request.len() == REQUEST_BATCHES_MAX;
+                if is_full && !request.is_empty() {
+                    requests.push(std::mem::take(&mut request));
+                    bytes = batch.bytes.len();
+                }
+                request.push(PartitionProduceData {
+                    index,
+                    records: Some(Records::from_slice(&batch.bytes)),
+                });
+            }
+            if request.is_empty() {
+                break;
+            }
+            requests.push(request);
+        }
+        requests
     }
+}
+
+/// For each partition in the response, whether its batch is stored.
+fn outcomes(response: &ProduceResponse<'_>) -> BTreeMap<i32, Result<()>> {
+    let topics = response.responses.iter();
+    let partitions = topics.flat_map(|topic| topic.partition_responses.iter());
+    let outcomes = partitions.map(|it| match ErrorCode::from_i16(it.error_code) {
+        Some(ErrorCode::DuplicateSequenceNumber) => (it.index, Ok(())),
+        _ => (it.index, check(it.error_code, it.error_message)),
+    });
+    outcomes.collect()
+}
+
+/// Those of the first `count` partitions that have a leader.
+fn available(metadata: &Metadata, topic: &str, count: usize) -> Vec<i32> {
+    let indexes = (0..).take(count);
+    Vec::from_iter(indexes.filter(|index| metadata.leader(topic, *index).is_ok()))
 }
 
 async fn init_producer_id(client: &mut Client) -> Result<ProducerId> {

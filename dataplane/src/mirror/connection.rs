@@ -149,25 +149,27 @@ impl<I: Io> Connection<I> {
     }
 
     async fn send_and_receive(&mut self, request: Vec<u8>, bytes_max: usize) -> Result<&[u8]> {
-        self.large = None;
-        let sending = self.stream.send(&self.io, Gather::of(request));
-        self.while_moving(sending).await?.0?;
+        self.send(request).await?;
+        self.receive_frame(bytes_max).await
+    }
+
+    async fn receive_frame(&mut self, bytes_max: usize) -> Result<&[u8]> {
         let own = self.own.take().or_else(|| Buffer::allocate(OWN_BYTES));
         let own = self
-            .receive(own.context(NO_MEMORY)?, FRAME_LENGTH_BYTES)
+            .receive_into(own.context(NO_MEMORY)?, FRAME_LENGTH_BYTES)
             .await?;
         let bytes = frame_length(own.as_slice().try_into()?, bytes_max)?;
         if bytes <= OWN_BYTES {
-            let own = self.receive(own, bytes).await?;
+            let own = self.receive_into(own, bytes).await?;
             return Ok(self.own.insert(own).as_slice());
         }
         self.own = Some(own);
         let (buffer, charge) = self.memory.take(&self.io, bytes).await?;
-        let buffer = self.receive(buffer, bytes).await?;
+        let buffer = self.receive_into(buffer, bytes).await?;
         Ok(self.large.insert((buffer, charge)).0.as_slice())
     }
 
-    async fn receive(&self, mut buffer: Buffer, bytes: usize) -> Result<Buffer> {
+    async fn receive_into(&self, mut buffer: Buffer, bytes: usize) -> Result<Buffer> {
         ensure!(buffer.clear(), NO_MEMORY);
         let receiving = self.stream.receive_into(&self.io, buffer, bytes);
         let (received, buffer) = self.while_moving(receiving).await?;
@@ -209,8 +211,17 @@ impl<I: Io> Transport for Connection<I> {
         id
     }
 
-    fn exchange(&mut self, request: Vec<u8>) -> Pending<'_, &[u8]> {
-        Box::pin(self.send_and_receive(request, RESPONSE_BYTES_MAX))
+    fn send(&mut self, request: Vec<u8>) -> Pending<'_, ()> {
+        self.large = None;
+        Box::pin(async move {
+            let sending = self.stream.send(&self.io, Gather::of(request));
+            self.while_moving(sending).await?.0?;
+            Ok(())
+        })
+    }
+
+    fn receive(&mut self) -> Pending<'_, &[u8]> {
+        Box::pin(self.receive_frame(RESPONSE_BYTES_MAX))
     }
 
     fn release(&mut self) {

@@ -200,9 +200,8 @@ impl<I: Io> Fetcher<I> {
             connection.next_correlation_id(),
         );
         let (sent, sent_ms) = (io.now(), io.wall_clock_ms());
-        let frame = connection
-            .exchange(self.encode(contents, id, wait_ms)?)
-            .await?;
+        connection.send(self.encode(contents, id, wait_ms)?).await?;
+        let frame = connection.receive().await?;
         let response = FetchResponse::decode(
             &mut response_body(frame, ApiKey::Fetch, VERSION, id)?,
             VERSION,
