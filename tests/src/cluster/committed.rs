@@ -1,5 +1,6 @@
 //! Reads the committed records and offsets of a cluster that has no clients of its own.
 
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use control_api::calls::Call;
@@ -70,26 +71,27 @@ pub(super) fn ask_while_advancing<T>(
     }
 }
 
+/// An attempt ends after a few seconds, which is too short for the many small objects of a tiered
+/// partition. So the next one continues it, unless the log's bounds have changed.
 pub fn read(cluster: &Cluster, place: &Place) -> Committed {
+    let all = RefCell::new(Committed::default());
+    let position = Cell::new(0);
     ask(cluster, place, async |client, epoch| {
-        let (start, end) = (
-            client.start_of(place, epoch).await?,
-            client.end_of(place, epoch).await?,
-        );
-        let (mut all, mut position) = (
-            Committed {
+        let start = client.start_of(place, epoch).await?;
+        let end = client.end_of(place, epoch).await?;
+        if all.borrow().start != start || all.borrow().end != end {
+            position.set(start);
+            all.replace(Committed {
                 start,
                 end,
                 ..Committed::default()
-            },
-            start,
-        );
-        while position < end {
-            position = fetch(client, place, position, &mut all)
-                .await
-                .filter(|next| *next > position)?;
+            });
         }
-        Some(all)
+        while position.get() < end {
+            let next = fetch(client, place, position.get(), &all).await;
+            position.set(next.filter(|next| *next > position.get())?);
+        }
+        Some(all.take())
     })
 }
 
@@ -98,7 +100,7 @@ async fn fetch(
     client: &mut Client,
     place: &Place,
     fetch_offset: i64,
-    all: &mut Committed,
+    all: &RefCell<Committed>,
 ) -> Option<i64> {
     let partitions = [FetchPartition {
         partition: place.partition,
@@ -133,6 +135,7 @@ async fn fetch(
             .flatten()
             .map(|it| (it.producer_id, it.first_offset)),
     );
+    let mut all = all.borrow_mut();
     let mut next = None;
     for batch in data.records?.batches().map_while(Result::ok) {
         let header = &batch.header;

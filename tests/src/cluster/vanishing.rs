@@ -36,9 +36,9 @@ pub(super) fn remove_partition(
     broker: BrokerId,
     place: &Place,
 ) {
-    let Some(replica) = stored::replica(cluster, broker, place) else {
+    if stored::replica(cluster, broker, place).is_none() {
         return;
-    };
+    }
     if !damage.destroy(cluster, work, Kind::VanishingDirectory, broker, place) {
         return;
     }
@@ -46,10 +46,11 @@ pub(super) fn remove_partition(
     cluster.pass(cluster.draw(1_000));
     scenarios::idle(cluster, work, OFFLINE_MS_MAX);
     let has_directory = !stored::files(cluster, broker, place, "log").is_empty();
-    let is_empty = replica.log_start() == replica.log_end();
-    let is_offline = stored::replica(cluster, broker, place).is_none_or(|it| it.is_poisoned());
+    // A move to another shard replaces the replica, so the one from before says nothing now.
+    let serving = stored::replica(cluster, broker, place).filter(|it| !it.is_poisoned());
+    let serves_records = serving.is_some_and(|it| it.log_start() < it.log_end());
     assert!(
-        is_offline || has_directory || is_empty || !cluster.is_alive(broker),
+        !serves_records || has_directory || !cluster.is_alive(broker),
         "broker {broker} serves {place} without its directory"
     );
     cluster.crash(broker, CrashKind::ProcessKilled);
