@@ -2,7 +2,7 @@
 //! once, with several requests in flight to each.
 
 use super::accumulator::{Accumulator, Appender, OpenBatches};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use bench::idempotence::{ProducerId, sequence_after};
 use futures::future::join_all;
 use kafka_client::configs::Resource;
