@@ -12,7 +12,7 @@ mod response;
 pub(crate) mod sessions;
 mod slots;
 
-use self::reading::{Reading, Visit};
+use self::reading::{Reading, Visit, bytes_of};
 use self::sessions::{FetchSessions, SessionRequest, SessionUse};
 use self::slots::{FetchTopicName, Slots, View};
 use crate::io::{Gather, Io};
@@ -154,7 +154,7 @@ async fn fetch<I: Io>(
         let left = limit.after(bytes_of(&visits));
         let gate = &shard.partitions.move_gate;
         let generation = gate.generation();
-        reading.read_due(slots, left, &mut visits).await;
+        reading.read_due(slots, left, bytes_min, &mut visits).await;
         // An error may be due to a partition that was between two shards.
         let is_moving = gate.is_closed() && has_moving_failed(shard, slots, &visits);
         if (is_moving || gate.generation() != generation)
@@ -188,10 +188,6 @@ async fn fetch<I: Io>(
             select::until(&shard.io, deadline, slots.changed()).await;
         }
     }
-}
-
-fn bytes_of(visits: &[Visit]) -> usize {
-    visits.iter().map(|(_, outcome)| outcome.bytes()).sum()
 }
 
 /// Whether the read of a partition that is moving has ended with an error.

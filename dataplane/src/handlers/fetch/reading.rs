@@ -22,6 +22,10 @@ use crate::task::pace::Pace;
 /// The outcome of a read, and its slot.
 pub(super) type Visit = (u32, ReadOutcome);
 
+pub(super) fn bytes_of(visits: &[Visit]) -> usize {
+    visits.iter().map(|(_, outcome)| outcome.bytes()).sum()
+}
+
 type Route<I> = Result<Rc<TopicRoute<I>>, ErrorCode>;
 
 pub(super) struct Reading<'a, I: Io> {
@@ -68,16 +72,25 @@ impl<T> LastTopic<T> {
 
 impl<I: Io> Reading<'_, I> {
     /// Adds one visit for each due slot, in no particular order.
+    ///
+    /// Shards are asked in turn until the visits have `bytes_min`. A share of the limit could leave
+    /// the response short of that, and the fetch would wait although the records are there.
     pub(super) async fn read_due(
         &self,
         slots: &mut Slots,
         mut limit: ReadLimit,
+        bytes_min: usize,
         visits: &mut Vec<Visit>,
     ) {
         let mut groups = self.group_due(slots, visits).await.into_iter();
+        let mut bytes = bytes_of(visits);
         while groups.len() > 0 {
             let first_visit = visits.len();
-            let count = asked_together(groups.as_slice(), limit);
+            let count = if bytes < bytes_min {
+                1
+            } else {
+                asked_together(groups.as_slice(), limit)
+            };
             if count == 1
                 && let Some(group) = groups.next()
             {
@@ -90,8 +103,9 @@ impl<I: Io> Reading<'_, I> {
                 let asked = (groups.by_ref().take(count)).map(|group| self.visit(group, share));
                 visits.extend(Box::pin(join_all(asked)).await.into_iter().flatten());
             }
-            let read = visits[first_visit..].iter().map(|(_, it)| it.bytes());
-            limit = limit.after(read.sum());
+            let read = bytes_of(&visits[first_visit..]);
+            bytes += read;
+            limit = limit.after(read);
         }
     }
 
