@@ -321,6 +321,22 @@ def test_a_group_with_members_is_described_and_not_changed(cluster, topic, proto
         consumer.close()
 
 
+def test_a_long_input_is_stored_once_and_in_order_although_a_leader_is_killed(cluster, topic):
+    output("topic", "create", topic, "-p", 6)
+    values = [b"%06d" % number + bytes(200).replace(b"\0", b".") for number in range(40_000)]
+    text = b"".join(b"%d\t%s\n" % (number % 50, value) for number, value in enumerate(values))
+    command = [program(), "topic", "produce", topic, "-K", "\\t", "-b", cluster.all_brokers]
+    with subprocess.Popen(command, stdin=subprocess.PIPE) as producer:
+        producer.stdin.write(text[: len(text) // 2])
+        os.kill(cluster.pid("broker", 2), signal.SIGKILL)
+        producer.communicate(text[len(text) // 2 :], SECONDS_MAX)
+    cluster.start("broker", 2)
+    assert producer.returncode == 0
+    stored = output("topic", "consume", topic, "--until-end", "-f", "%k %s\\n").splitlines()
+    by_key = sorted(stored, key=lambda line: int(line.split()[0]))
+    assert by_key == [b"%d %s" % (key, value) for key in range(50) for value in values[key::50]]
+
+
 def test_producer_and_consumer_follow_a_new_leader_and_status_reports_the_failure(cluster, topic):
     output("topic", "create", topic, "-p", 3)
     status = result("cluster", "status")

@@ -50,6 +50,14 @@ def samples(cluster):
     return "samples"
 
 
+@pytest.mark.parametrize("codec", ["gzip", "snappy"])
+def test_records_that_grow_when_compressed_stay_within_the_limit_of_the_topic(topic, codec):
+    output("topic", "create", topic, "-c", "max.message.bytes=100000")
+    text = b"".join(os.urandom(9_980).replace(b"\n", b".") + b"\n" for _ in range(40))
+    output("topic", "produce", topic, "--binary", "-z", codec, stdin=text)
+    assert output("topic", "consume", topic, "--until-end") == text
+
+
 def queue(topic, partitions=1):
     """Creates a topic, and configures a share group of the same name to read all of it."""
     create(topic, partitions)

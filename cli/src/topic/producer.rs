@@ -5,12 +5,14 @@ use super::accumulator::{Accumulator, Appender, OpenBatches};
 use anyhow::{Context, Result};
 use bench::idempotence::{ProducerId, sequence_after};
 use futures::future::join_all;
+use kafka_client::clock::now;
 use kafka_client::configs::Resource;
 use kafka_client::error::{check, is_denied};
 use kafka_client::metadata::Metadata;
 use kafka_client::{Client, REQUEST_TIMEOUT_MS, retry};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use wire::messages::init_producer_id::InitProducerIdRequest;
 use wire::messages::produce::{
     PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData,
@@ -37,6 +39,11 @@ pub(super) struct Producer<'a> {
     /// The partitions with batches that are not acknowledged.
     unfinished: BTreeSet<i32>,
     acknowledged: u64,
+    /// What a leader gets at once, beyond one request. It grows while no broker throttles, because
+    /// requests behind a throttled one could wait for longer than a response may take.
+    window_bytes: usize,
+    /// Until then a broker reads no request (KIP-219).
+    throttled_until: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -58,6 +65,8 @@ struct Delivery {
     acknowledged: BTreeMap<i32, usize>,
     /// The first error. The batches after a failed one fail because of it.
     result: Result<()>,
+    sent_bytes: usize,
+    throttle: Duration,
 }
 
 impl<'a> Producer<'a> {
@@ -93,6 +102,8 @@ impl<'a> Producer<'a> {
             partitions: Vec::from_iter((0..count).map(|_| Partition::default())),
             unfinished: BTreeSet::new(),
             acknowledged: 0,
+            window_bytes: 0,
+            throttled_until: None,
         };
         Ok((producer, appender))
     }
@@ -107,7 +118,16 @@ impl<'a> Producer<'a> {
         while let Some(batches) = self.accumulator.drain() {
             self.encode(batches)?;
             while !self.unfinished.is_empty() {
-                retry(async || self.deliver().await).await?;
+                if let Some(end) = self.throttled_until.take() {
+                    monoio::time::sleep(end.saturating_duration_since(now())).await;
+                }
+                let before = self.acknowledged;
+                // Progress restarts the time for retries. An error that lasts occurs again.
+                let attempt = async || match self.deliver().await {
+                    Err(_) if self.acknowledged > before => Ok(()),
+                    result => result,
+                };
+                retry(attempt).await?;
             }
         }
         Ok(())
@@ -121,8 +141,14 @@ impl<'a> Producer<'a> {
                 builder.producer(self.id.id, self.id.epoch, partition.next_sequence);
                 partition.next_sequence = sequence_after(partition.next_sequence, batch.records);
                 let payload = bench::codec::compress(self.compression, builder.records())?;
+                // A batch that grows could exceed the topic's limit.
+                let bytes = if payload.len() < builder.records().len() {
+                    builder.build_compressed(self.compression, &payload)
+                } else {
+                    builder.build_compressed(Compression::None, builder.records())
+                };
                 partition.unacknowledged.push_back(Batch {
-                    bytes: builder.build_compressed(self.compression, &payload),
+                    bytes,
                     records: batch.records,
                 });
             }
@@ -149,11 +175,18 @@ impl<'a> Producer<'a> {
         }
         let deliveries = by_leader.iter().map(|it| self.deliver_to(it.0, it.1));
         let mut result = Ok(());
+        let mut throttle = Duration::ZERO;
         for delivery in join_all(deliveries).await {
+            throttle = throttle.max(delivery.throttle);
+            self.window_bytes = self.window_bytes.max(2 * delivery.sent_bytes);
             for (index, count) in delivery.acknowledged {
                 self.finish(index, count);
             }
             result = result.and(delivery.result);
+        }
+        if !throttle.is_zero() {
+            self.window_bytes = 0;
+            self.throttled_until = Some(now() + throttle);
         }
         self.metadata = result.is_ok().then_some(metadata);
         result
@@ -171,7 +204,14 @@ impl<'a> Producer<'a> {
     }
 
     async fn deliver_to(&self, leader: &str, indexes: &[i32]) -> Delivery {
-        let contents = self.fill_requests(indexes);
+        let mut contents = self.fill_requests(indexes);
+        let mut sent_bytes = 0;
+        contents.retain(|request| {
+            let fits = sent_bytes <= self.window_bytes;
+            let batches = request.iter().filter_map(|it| it.records.as_ref());
+            sent_bytes += batches.map(Records::len).sum::<usize>() * usize::from(fits);
+            fits
+        });
         let topics = Vec::from_iter(contents.iter().map(|data| {
             [TopicProduceData {
                 name: self.topic,
@@ -187,7 +227,9 @@ impl<'a> Producer<'a> {
         }));
         let mut acknowledged = BTreeMap::new();
         let mut failed = BTreeSet::new();
+        let mut throttle_ms = 0;
         let read = |position: usize, response: ProduceResponse<'_>| {
+            throttle_ms = throttle_ms.max(response.throttle_time_ms);
             let mut outcomes = outcomes(&response);
             let mut result = Ok(());
             for PartitionProduceData { index, .. } in &contents[position] {
@@ -205,6 +247,8 @@ impl<'a> Producer<'a> {
         Delivery {
             acknowledged,
             result,
+            sent_bytes,
+            throttle: Duration::from_millis(throttle_ms.unsigned_abs().into()),
         }
     }
 
