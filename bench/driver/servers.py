@@ -194,6 +194,12 @@ class Millrace(Server):
             raise RuntimeError(f"{arguments} failed: {done.stderr}")
         return str(done.stdout)
 
+    def delete_topic(self, name: str) -> None:
+        # The programs of a baseline may be too old to retain deleted topics.
+        setting = ["cluster", "config", "--set", "deleted.topic.retention.ms=0", "-b", self.bootstrap]
+        self.cluster.execute("", *setting)
+        super().delete_topic(name)
+
     def has_files(self, topic: str) -> bool:
         return any(self.cluster.data.glob(f"broker-*/topics/{topic}-*"))
 

@@ -5,14 +5,9 @@
 //! name and a JSON object as its value. A page without configs is the last. Readers ignore unknown
 //! fields and default missing ones.
 
-use crate::error::{Refusal, check};
-use crate::{Client, ErrorCode};
-use anyhow::{Context, Result, bail, ensure};
+use crate::Client;
+use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
-use wire::Array;
-use wire::messages::describe_configs::{
-    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResponse,
-};
 
 /// Kafka's own types are powers of two.
 pub const RESOURCE_TYPE: i8 = 101;
@@ -63,17 +58,9 @@ impl Client {
         loop {
             let after = connections.last().map_or(0, |it| it.id);
             let name = after.to_string();
-            let resources = [DescribeConfigsResource {
-                resource_type: RESOURCE_TYPE,
-                resource_name: &name,
-                configuration_keys: None,
-            }];
-            let request = DescribeConfigsRequest {
-                resources: Array::from(&resources),
-                ..Default::default()
-            };
             let elapsed = crate::clock::now() - began;
-            let page = self.call(address, &request, decode).await?;
+            let page: Vec<ConnectionInfo> =
+                (self.describe_private(address, (RESOURCE_TYPE, &name), "connections")).await?;
             let Some(last) = page.last() else {
                 return Ok(connections);
             };
@@ -85,20 +72,6 @@ impl Client {
             }
         }
     }
-}
-
-fn decode(response: DescribeConfigsResponse<'_>) -> Result<Vec<ConnectionInfo>> {
-    let result = (response.results.iter().next()).context("the response is empty")?;
-    if result.error_code == ErrorCode::InvalidRequest.code() {
-        bail!("the broker is not Millrace, or is too old to list its connections");
-    }
-    if result.error_code == ErrorCode::ClusterAuthorizationFailed.code() {
-        return Err(Refusal(result.error_code)).context("it needs DescribeConfigs on the cluster");
-    }
-    check(result.error_code, result.error_message)?;
-    let values = result.configs.iter().map(|it| it.value.unwrap_or_default());
-    let connections = values.map(|value| serde_json::from_str(value).context("invalid connection"));
-    connections.collect()
 }
 
 #[cfg(test)]

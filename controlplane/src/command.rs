@@ -29,6 +29,7 @@ use control_api::partitions::{InSyncChange, Reassignment};
 use control_api::recovery::{NewEpoch, NewLogStart};
 use control_api::registration::RegistrationWithoutDisk;
 use control_api::replica_health::{DiskGeneration, ReplicaReports};
+use control_api::retained::Purge;
 use control_api::security::Endpoint;
 use control_api::security::acl::{Acl, AclFilter};
 use control_api::security::quota::QuotaChange;
@@ -38,8 +39,9 @@ use control_api::storage_health::StorageChange;
 use control_api::tiering::{ClaimRenewal, TierChange, TopicRestore};
 use control_api::transactions::packing;
 use control_api::transactions::record::TransactionChange;
+use control_api::transactions::{Marker, PartitionId};
 use rkyv::{Archive, Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The longest command of any kind: one member of a consumer group with all its topic names and partitions, or the filters of one DeleteAcls.
 pub const COMMAND_BYTES_MAX: usize = REQUEST_BYTES_MAX;
@@ -92,6 +94,18 @@ pub enum MetaCommand {
     ShutDownBroker(RegisteredBroker),
     CreateTopics(Vec<NewTopic>),
     DeleteTopics(Vec<TopicId>),
+    DeleteAndRetainTopics {
+        topics: Vec<TopicId>,
+        /// Those of them that can be undeleted.
+        retained: BTreeSet<TopicId>,
+        deleted_ms: i64,
+    },
+    PurgeTopics(Purge),
+    RecordMarkers(Vec<(PartitionId, Marker)>),
+    ClearMarkers {
+        partition: PartitionId,
+        markers: Vec<Marker>,
+    },
     CreatePartitions(Vec<NewPartitions>),
     AlterConfigs {
         changes: Vec<ConfigChange>,
@@ -185,6 +199,10 @@ formats! {
         132 ShutDownBroker(RegisteredBroker),
         133 CreateTopics(Vec<NewTopic>),
         134 DeleteTopics(Vec<TopicId>),
+        229 DeleteAndRetainTopics { topics: Vec<TopicId>, retained: BTreeSet<TopicId>, deleted_ms: i64 },
+        230 PurgeTopics(Purge),
+        231 RecordMarkers(Vec<(PartitionId, Marker)>),
+        233 ClearMarkers { partition: PartitionId, markers: Vec<Marker> },
         135 CreatePartitions(Vec<NewPartitions>),
         136 AlterConfigs { changes: Vec<ConfigChange>, list_defaults: BTreeMap<String, String> },
         137 AllocateProducerIds(RegisteredBroker),
@@ -242,6 +260,10 @@ impl Command for MetaCommand {
             | MetaCommand::RaiseFeatureLevel(_) => Level(1),
             MetaCommand::UnregisterBroker(_) => Level(2),
             MetaCommand::AdmitBroker(_) => Level::SAFE_DEFAULTS,
+            MetaCommand::DeleteAndRetainTopics { .. }
+            | MetaCommand::PurgeTopics(_)
+            | MetaCommand::RecordMarkers(_)
+            | MetaCommand::ClearMarkers { .. } => Level::RETAINED_TOPICS,
             MetaCommand::AlterPartitions { .. }
             | MetaCommand::ElectLeaders { .. }
             | MetaCommand::ReassignPartitions(_) => Level(3),

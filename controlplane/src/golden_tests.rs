@@ -38,6 +38,7 @@ mod quorum;
 mod recovery;
 mod replica_health;
 mod replica_state;
+mod retained;
 mod safe_defaults;
 mod safe_writes;
 mod security;
@@ -120,6 +121,7 @@ fn every_version_of_everything_is_still_read() {
             mirror::requests(),
             vec![level_11::reversal::request()],
             safe_defaults::requests(),
+            retained::requests(),
         ]
         .concat(),
         &mut known,
@@ -151,6 +153,7 @@ fn every_version_of_everything_is_still_read() {
         .chain(security::events())
         .chain(tiering::events())
         .chain([backup::event()])
+        .chain(retained::events())
         .chain(mirror::events());
     check("event", all_events.collect(), &mut known);
     // They have events and images in them, whose own forms have changed since.
@@ -176,6 +179,7 @@ fn every_version_of_everything_is_still_read() {
             vec![level_11::reversal::command()],
             vec![safe_defaults::command()],
             partial_failures::commands(),
+            retained::commands(),
         ]
         .concat(),
         &mut known,
@@ -225,6 +229,8 @@ fn every_version_of_everything_is_still_read() {
             balancing::STATE,
             partial_failures::STATE,
             safe_defaults::STATE,
+            retained::STATE,
+            retained::UNDELETED_STATE,
         ]
         .map(str::to_owned),
     );

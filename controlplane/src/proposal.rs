@@ -7,11 +7,15 @@
 mod compaction;
 mod config_size;
 mod connection_limits;
+mod protection;
 mod share_locks;
 mod tiering;
 
+pub(crate) use self::protection::check_unprotected;
+
 use self::config_size::ConfigBudget;
 use crate::meta::{check_topic_name, config_items as items, find_configs};
+use config_tables::Configs;
 use config_tables::backup::BackupConfig;
 use config_tables::balancer::LEADER_RACKS;
 use config_tables::config_key::{ConfigKey, ConfigType};
@@ -59,12 +63,15 @@ pub fn config_changes(
             check_balancer(image.feature_level, &change.resource, operation)?;
             tiering::check_backup(&change.resource, operation)?;
             check_offsets_topic(&change.resource, operation)?;
+            protection::check_operation(image.feature_level, &change.resource, operation)?;
             share_locks::check(image, &change.resource, operation)?;
             budget.admit_operation(&current, operation)?;
             table.check_operation(operation, &mut list_defaults)?;
         }
         connection_limits::check_change(image, &current, &change)?;
-        tiering::check_change(image, &current, &change, &list_defaults)?;
+        let wanted = configs_after(&current, &change, &list_defaults);
+        protection::check_change(image, &change.resource, &wanted)?;
+        tiering::check_change(image, &current, &change.resource, wanted)?;
         let restore = tiering::kept_restore(image.feature_level, &current, &change)?;
         compaction::check_changed_lags(current, &change)?;
         let mut change = change;
@@ -72,6 +79,34 @@ pub fn config_changes(
         Ok(change)
     }));
     (changes, list_defaults, refused)
+}
+
+fn configs_after(current: &Configs, change: &ConfigChange, list_defaults: &Configs) -> Configs {
+    let mut wanted = if change.replace_all {
+        Configs::new()
+    } else {
+        current.clone()
+    };
+    for operation in &change.operations {
+        let list = |name: &String| {
+            let value = wanted.get(name).or(list_defaults.get(name));
+            value.cloned().unwrap_or_default()
+        };
+        match operation {
+            ConfigOperation::Set(name, value) => wanted.insert(name.clone(), value.clone()),
+            ConfigOperation::Delete(name) => wanted.remove(name),
+            ConfigOperation::Append(name, value) => {
+                let joined = Vec::from_iter(items(&format!("{},{value}", list(name))));
+                wanted.insert(name.clone(), joined.join(","))
+            }
+            ConfigOperation::Subtract(name, value) => {
+                let mut left = Vec::from_iter(items(&list(name)));
+                items(value).for_each(|removed| left.retain(|it| *it != removed));
+                wanted.insert(name.clone(), left.join(","))
+            }
+        };
+    }
+    wanted
 }
 
 pub(crate) fn backup_change(
@@ -216,6 +251,9 @@ fn settle_topic(
         } else {
             default_replication_factor(image)
         };
+    }
+    if !offsets_topic::is_offsets_topic(&new.name, new.id) {
+        protection::check_new_topic(image, &new)?;
     }
     Ok(new)
 }

@@ -222,6 +222,16 @@ async fn fence(node: &Node, brokers: &[RegisteredBroker]) {
     }
 }
 
+/// While this node leads `meta`: ends the retention of deleted topics.
+pub(crate) async fn expire_deleted_topics(node: Arc<Node>) {
+    let handlers = Handlers(node);
+    loop {
+        sleep(CLEAR_UP_LOOK).await;
+        // What fails now is found again at the next look.
+        let _ = handlers.expire_deleted_topics().await;
+    }
+}
+
 /// While this node leads `offsets`: removes what was committed for topics that are gone.
 pub(crate) async fn forget_deleted_topics(node: Arc<Node>) {
     loop {
@@ -231,8 +241,7 @@ pub(crate) async fn forget_deleted_topics(node: Arc<Node>) {
         }
         let with_offsets = node.offsets.shared.read(|state| state.topics());
         let unknown_here = node.meta.shared.read(|state| {
-            let topics = &state.image().topics;
-            with_offsets.iter().any(|topic| !topics.contains_key(topic))
+            (with_offsets.iter()).any(|topic| !state.image().is_live_or_retained(*topic))
         });
         if !unknown_here {
             continue;
@@ -248,10 +257,9 @@ pub(crate) async fn forget_deleted_topics(node: Arc<Node>) {
             continue;
         }
         let deleted: Vec<_> = node.meta.shared.read(|state| {
-            let topics = &state.image().topics;
             with_offsets
                 .iter()
-                .filter(|topic| !topics.contains_key(*topic))
+                .filter(|topic| !state.image().is_live_or_retained(**topic))
                 .copied()
                 .collect()
         });

@@ -227,6 +227,24 @@ def test_a_prompt_does_not_echo_the_password(secured):
     assert can_log_in(secured, "dave", "typed-s3cret", "PLAIN")
 
 
+def test_a_deleted_topic_is_guarded_by_the_acls_of_its_name(secured, topic):
+    secured.add_users("ursula")
+    admin, ursula = client(secured), client(secured, user="ursula")
+    undelete = ["topic", "undelete", topic, "--as", f"own-{topic}", *ursula]
+    output("topic", "create", topic, *admin)
+    output("topic", "delete", topic, *admin)
+    secured.create_acls(acl("ursula", "All", "Topic", f"own-{topic}"))
+    assert result("topic", "list", "--deleted", *ursula) == []
+    secured.create_acls(acl("ursula", "Describe", "Topic", topic))
+    assert [row["topic"] for row in result("topic", "list", "--deleted", *ursula)] == [topic]
+    assert "Delete on the deleted topic" in error("topic", "delete", "--purge", "--yes", topic, *ursula)
+    for operation in ("Delete", "Read"):
+        assert f"{operation} on the deleted topic" in error(*undelete)
+        secured.create_acls(acl("ursula", operation, "Topic", topic))
+    assert "Create on the new name" in error("topic", "undelete", topic, *ursula)
+    output(*undelete)
+
+
 def test_the_shorthands_grant_what_the_commands_need(secured, topic):
     secured.add_users("erin")
     admin, erin = client(secured), client(secured, user="erin")

@@ -9,6 +9,7 @@ from confluent_kafka import OFFSET_END, TopicPartition
 from confluent_kafka.admin import AdminClient
 
 from cluster import Cluster, forget_memory, wait_until
+from millrace_command import error, output, result
 from secure import SecureCluster, records
 from test_availability import create
 from test_bad_replicas import status
@@ -113,6 +114,38 @@ def test_status_and_metrics_name_a_full_disk_until_a_topic_is_deleted(small):
 
 
 @pytest.mark.parametrize("small", ["broker-1"], indirect=True)
+def test_deleted_topics_give_way_oldest_first_and_no_append_is_refused(small):
+    def retained():
+        return {row["topic"]: row["complete"] for row in result("topic", "list", "--deleted", "-b", small.bootstrap)}
+
+    for name in ("older", "newer"):
+        output("topic", "create", name, "-p", PARTITIONS, "-b", small.bootstrap)
+        wait_until_writable(small, name)
+        for _ in range(5):
+            assert produce(small, VALUE, name) == {NONE}
+        output("topic", "delete", name, "-b", small.bootstrap)
+    wait_until(lambda: retained() == {"older": PARTITIONS, "newer": PARTITIONS}, "both topics to be retained")
+    data = small.data / "broker-1"
+
+    def has_given_way():
+        """Keeps the free space just below half of the disk. Closing a log frees some."""
+        usage = shutil.disk_usage(data)
+        if retained()["older"] < PARTITIONS:
+            return True
+        with (data / "filler").open("ab") as filler:
+            filler.write(bytes(max(0, usage.free - usage.total // 2 + (1 << 19))))
+        return False
+
+    wait_until(has_given_way, "the older topic to be erased")
+    assert retained()["newer"] == PARTITIONS
+    small.wait_for_log("erased replicas of a deleted topic early")
+    assert produce(small, VALUE) == {NONE}
+    assert "no running broker has all records" in error("topic", "undelete", "older", "-b", small.bootstrap)
+    output("topic", "undelete", "older", "--yes", "-b", small.bootstrap)
+    wait_until(lambda: "data loss" in str(status(small)), "status to report the loss")
+
+
+@pytest.mark.parametrize("small", ["broker-1"], indirect=True)
 def test_a_broker_restarts_and_deletes_records_after_another_program_took_every_block(small):
     for _ in range(25):
         assert produce(small, VALUE) == {NONE}
@@ -149,8 +182,7 @@ def test_deleting_the_topic_of_a_damaged_log_that_has_no_space_to_open_frees_it(
     wait_until(lambda: "log yet" in (small.data / "logs/broker-1.log").read_text(), "the log to wait for space")
     with Connection(small) as connection:
         assert connection.delete_topic(TOPIC) == NONE
-        wait_until(lambda: list(data.glob(f"stray/**/{segment.name}")), "the log to become a stray")
-        subprocess.run([small.binary("millrace-broker"), "strays", "--data", data, "--delete"], check=True, timeout=60)
+        wait_until(lambda: not segment.parent.exists(), "the log to be erased")
         assert connection.create_topic("next", PARTITIONS) == NONE
     wait_until_writable(small, "next")
 

@@ -1,6 +1,7 @@
 """Answers without what differs from run to run: ids, times and addresses, each by its place in the order of appearance."""
 
 import base64
+import itertools
 import re
 import tempfile
 import time
@@ -121,6 +122,7 @@ class Absent:
 
 
 ABSENT = Absent()
+CONFIG_LINE = re.compile(r"  ([\w.]+)=.* sensitive=")
 
 
 def said(value):
@@ -131,6 +133,11 @@ def said(value):
 def by_key(elements):
     """An array's elements by what they are known by; by their place where that does not tell them apart."""
     keys = [" ".join(str(element[key]) for key in KEYS if element.get(key) is not None) if isinstance(element, dict) else "" for element in elements]
+    # A config that only one side has must not shift the other lines of kafka-configs.
+    configs = [CONFIG_LINE.match(element) if isinstance(element, str) else None for element in elements]
+    if any(configs):
+        others = itertools.count()
+        keys = [config[1] if config else str(next(others)) for config in configs]
     if "" in keys or len(set(keys)) < len(keys):
         keys = range(len(elements))
     return dict(zip(keys, elements))

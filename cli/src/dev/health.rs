@@ -155,6 +155,7 @@ fn set_defaults(cluster: &Cluster) -> Result<(), Failure> {
     if cluster.temporary {
         // Each test that starts a consumer group would wait three seconds.
         command.arg("group.initial.rebalance.delay.ms=0");
+        command.arg("deleted.topic.retention.ms=0");
     }
     ask_controllers(cluster, command)
 }

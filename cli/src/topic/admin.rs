@@ -61,6 +61,9 @@ pub(super) struct Delete {
     /// The topics to delete
     #[arg(required = true, value_name = "TOPIC")]
     topics: Vec<String>,
+    /// Erase the records at once. If no topic has the name, erase the deleted ones with that name or id
+    #[arg(long)]
+    purge: bool,
     #[command(flatten)]
     confirmation: Confirmation,
 }
@@ -196,14 +199,25 @@ pub(super) async fn delete(
     format: Format,
 ) -> Result<()> {
     let topics = &options.topics;
-    if let Some(effect) = describe_deletion(client, topics).await {
+    let effect = describe_deletion(client, topics).await;
+    if options.purge {
+        let names = Vec::from_iter(topics.iter().map(String::as_str));
+        let effect =
+            effect.unwrap_or_else(|| format!("erases the deleted {}", name_all("topic", &names)));
+        (options.confirmation).ask(cluster, &format!("{effect}, for good"))?;
+    } else if let Some(effect) = effect {
         options.confirmation.ask_on_terminal(cluster, &effect)?;
     }
     let mut table = Table::new(&["topic", "status"]);
     let mut failures = Vec::new();
     for name in topics {
-        match client.delete_topic(name).await {
-            Ok(()) => table.row([json!(name), json!("deleted")]),
+        let status = if options.purge {
+            super::deleted::purge(client, name).await.map(|()| "purged")
+        } else {
+            client.delete_topic(name).await.map(|()| "deleted")
+        };
+        match status {
+            Ok(status) => table.row([json!(name), json!(status)]),
             Err(error) => failures.push(error.context(format!("cannot delete topic {name}"))),
         }
     }

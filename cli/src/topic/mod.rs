@@ -8,6 +8,7 @@ pub(crate) mod batches;
 mod bounds;
 mod consume;
 mod consumer;
+mod deleted;
 mod inspect;
 mod interrupt;
 mod lines;
@@ -46,7 +47,11 @@ enum Command {
     Create(admin::Create),
     /// List the topics
     #[command(alias = "ls")]
-    List,
+    List {
+        /// List the deleted topics that can be undeleted, with their size and expiry
+        #[arg(long)]
+        deleted: bool,
+    },
     /// Show a topic's partitions, offsets and configs
     Describe(inspect::Describe),
     /// Show which offsets and how many bytes of each partition are on its leader's disk and in the object store
@@ -64,8 +69,10 @@ enum Command {
         #[command(flatten)]
         options: ConfigOptions,
     },
-    /// Delete topics and all their records
+    /// Delete topics. By default they can be undeleted for a day
     Delete(admin::Delete),
+    /// Bring back a deleted topic with its records, its configs and its groups' offsets
+    Undelete(deleted::Undelete),
     /// Delete the oldest records of a topic
     #[command(aliases = ["delete-records", "trim-prefix"])]
     Trim(trim::Trim),
@@ -78,20 +85,26 @@ enum Command {
 pub(crate) fn run(arguments: Arguments, sources: &Sources) -> anyhow::Result<()> {
     let Arguments { command, client } = arguments;
     let access = match &command {
-        Command::List | Command::Describe(_) | Command::DescribeStorage { .. } => Access::Read,
+        Command::List { .. } | Command::Describe(_) | Command::DescribeStorage { .. } => {
+            Access::Read
+        }
         Command::Config { options, .. } => options.access(),
         Command::Consume(options) => options.access(),
         Command::Produce(_) => Access::Stream,
-        Command::Create(_) | Command::Alter(_) | Command::Delete(_) | Command::Trim(_) => {
-            Access::Change
-        }
+        Command::Create(_)
+        | Command::Alter(_)
+        | Command::Delete(_)
+        | Command::Undelete(_)
+        | Command::Trim(_) => Access::Change,
     };
     client.run(
         sources,
         access,
         async |client, cluster, format| match &command {
             Command::Create(options) => admin::create(client, cluster, options, format).await,
-            Command::List => inspect::list(client, format).await,
+            Command::List { deleted: true } => deleted::list(client, format).await,
+            Command::Undelete(options) => deleted::undelete(client, cluster, options, format).await,
+            Command::List { deleted: false } => inspect::list(client, format).await,
             Command::Describe(options) => inspect::describe(client, options, format).await,
             Command::DescribeStorage { topic } => storage::describe(client, topic, format).await,
             Command::Alter(options) => admin::alter(client, cluster, options, format).await,

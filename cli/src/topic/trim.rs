@@ -10,10 +10,10 @@ use kafka_client::error::check;
 use kafka_client::offsets::{Offsets, TopicPartition};
 use kafka_client::{Client, REQUEST_TIMEOUT_MS, retry};
 use serde_json::json;
-use wire::Array;
 use wire::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
 };
+use wire::{Array, ErrorCode};
 
 #[derive(Args)]
 #[command(group = ArgGroup::new("bound").required(true))]
@@ -122,7 +122,10 @@ async fn delete_before(client: &mut Client, key: &TopicPartition, offset: i64) -
                 .flat_map(|it| it.partitions.iter())
                 .next();
             let result = result.context("the response has no partition")?;
-            check(result.error_code, None).map(|()| result.low_watermark)
+            let reason = (result.error_code == ErrorCode::PolicyViolation.code()).then_some(
+                "the topic has deletion.protection, is only compacted, or is a mirror's copy",
+            );
+            check(result.error_code, reason).map(|()| result.low_watermark)
         },
     );
     response.await

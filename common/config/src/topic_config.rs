@@ -15,6 +15,7 @@ use crate::config_key::{
     ConfigKey, address_counts, boolean, checked, double, int, level, list, long, replicas, string,
 };
 use crate::connection_limits::split_listener_key;
+use crate::deletion;
 use crate::kafka_settings;
 use crate::throttled_replicas::ThrottledReplicas;
 
@@ -81,6 +82,8 @@ pub const TOPIC_KEYS: &[ConfigKey] = &[
         .without_effect(),
     long("delete.retention.ms", "86400000", 0, Some("log.cleaner.delete.retention.ms"))
         .documented("In a compacted topic, the minimum time that a tombstone stays after it was first compacted."),
+    boolean(deletion::PROTECTION, "false", None)
+        .documented("Whether every client is refused the topic's deletion, DeleteRecords, and a change of configs by which it keeps fewer records."),
     boolean("errors.deadletterqueue.group.enable", "false", None)
         .documented("Whether share groups may write dead letters to this topic."),
     long("file.delete.delay.ms", "60000", 0, Some("log.segment.delete.delay.ms"))
@@ -190,6 +193,8 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("The replication factor of topics that are created without one. The default is lower while fewer than three brokers can take replicas."),
     boolean(DELETE_TOPIC_ENABLE, "true", None)
         .documented("Whether clients may delete topics. The test topics of `smoke`, whose names start with millrace-smoke-, are exempt."),
+    long(deletion::RETENTION_MS, "86400000", 0, None)
+        .documented("Cluster-wide only. Time for which a deleted topic's records stay, so that `millrace topic undelete` can bring it back. 0 erases them at once."),
     boolean("errors.deadletterqueue.auto.create.topics.enable", "false", None)
         .documented("Whether a share group's dead-letter topic is created if it does not exist."),
     checked("errors.deadletterqueue.topic.name.prefix", "dlq.", |_| true, "")
@@ -323,6 +328,10 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
         .documented("Default for the topic config max.message.bytes."),
     int("min.insync.replicas", "1", 1, None)
         .documented("Default for the topic config of the same name."),
+    int(deletion::NEW_TOPIC_MIN_ISR, "1", 1, None)
+        .documented("Cluster-wide only. A topic with a lower min.insync.replicas is not created."),
+    int(deletion::NEW_TOPIC_MIN_REPLICAS, "1", 1, None)
+        .documented("Cluster-wide only. A topic with fewer replicas is not created."),
     int("num.partitions", "1", 1, None)
         .documented("The partition count of topics that are created without one."),
     boolean(OFFSETS_TOPIC_ENABLE, "false", None)
@@ -478,6 +487,8 @@ pub struct TopicConfig {
     pub flush_ms: u64,
     pub follower_throttled_replicas: ThrottledReplicas,
     pub index_interval_bytes: u32,
+    /// `deletion.protection`
+    pub is_protected: bool,
     pub leader_throttled_replicas: ThrottledReplicas,
     pub max_decompressed_message_bytes: u32,
     pub max_message_bytes: u32,
@@ -548,6 +559,7 @@ impl TopicConfig {
             flush_ms: values.number("flush.ms"),
             follower_throttled_replicas: replicas("follower.replication.throttled.replicas"),
             index_interval_bytes: values.number("index.interval.bytes"),
+            is_protected: values.number(deletion::PROTECTION),
             leader_throttled_replicas: replicas("leader.replication.throttled.replicas"),
             max_decompressed_message_bytes: values.number("max.decompressed.message.bytes"),
             max_message_bytes: (BATCH_BYTES_MAX as u32).min(values.number("max.message.bytes")),

@@ -92,6 +92,8 @@ impl MetadataImage {
             archived_entry("store claims", &self.store_claims),
             archived_entry("backup", &self.backup),
             sum(self.deleted_topics.keys().map(|id| self.deleted_entry(*id))),
+            sum((self.retained_topics.keys()).map(|id| self.retained_entry(*id))),
+            sum(self.undeletions.keys().map(|id| self.undeletion_entry(*id))),
             sum(self.mirrors.by_name.keys().map(|it| self.mirror_entry(it))),
             sum(self
                 .mirrors
@@ -169,6 +171,8 @@ impl MetadataImage {
             }
             MetadataEvent::BackupChanged(_) => archived_entry("backup", &self.backup),
             MetadataEvent::DeletedTopicChanged { topic, .. } => self.deleted_entry(*topic),
+            MetadataEvent::RetainedTopicChanged { topic, .. } => self.retained_entry(*topic),
+            MetadataEvent::UndeletionChanged { topic, .. } => self.undeletion_entry(*topic),
             MetadataEvent::MirrorChanged { name, .. } => self.mirror_entry(name),
             MetadataEvent::MirroredTopicChanged { topic, .. } => self.mirrored_entry(*topic),
         }
@@ -189,6 +193,15 @@ impl MetadataImage {
     fn deleted_entry(&self, id: TopicId) -> u64 {
         let record = self.deleted_topics.get(&id).map(|it| (id, it.clone()));
         archived_entry("deleted topic", &record)
+    }
+
+    fn retained_entry(&self, id: TopicId) -> u64 {
+        archived_entry("retained topic", &self.retained_topics.get(&id).cloned())
+    }
+
+    fn undeletion_entry(&self, id: TopicId) -> u64 {
+        let record = self.undeletions.get(&id).map(|it| (id, it.clone()));
+        archived_entry("undeletion", &record)
     }
 
     fn security_entries(&self) -> u64 {

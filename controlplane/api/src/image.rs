@@ -13,6 +13,7 @@ use crate::level::{Level, Levels};
 use crate::map::Map;
 use crate::mirror::{Mirror, MirrorImage, MirroredTopic};
 use crate::replica_state::ReplicaState;
+use crate::retained::{RetainedTopic, Undeletion};
 use crate::security::acl::{AclEntry, ResourcePattern};
 use crate::security::quota::{QuotaEntity, QuotaKey, QuotaValue};
 use crate::security::scram::{ScramCredential, ScramMechanism};
@@ -66,6 +67,10 @@ pub struct MetadataImage {
     pub mirrors: MirrorImage,
     /// Empty below [`Level::SAFE_DEFAULTS`].
     pub backup: BackupImage,
+    /// Empty below [`Level::RETAINED_TOPICS`].
+    pub retained_topics: Map<TopicId, RetainedTopic>,
+    /// Empty below [`Level::RETAINED_TOPICS`].
+    pub undeletions: Map<TopicId, Undeletion>,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -199,6 +204,15 @@ pub enum MetadataEvent {
         record: Option<MirroredTopic>,
     },
     BackupChanged(BackupImage),
+    /// `None`: it was undeleted, or its files are to be erased.
+    RetainedTopicChanged {
+        topic: TopicId,
+        record: Option<RetainedTopic>,
+    },
+    UndeletionChanged {
+        topic: TopicId,
+        record: Option<Undeletion>,
+    },
 }
 
 crate::formats! {
@@ -228,6 +242,8 @@ crate::formats! {
         109 MirroredTopicChanged { topic: TopicId, record: Option<MirroredTopic> }
             was [1 below 12: TopicChangedV1],
         110 BackupChanged(BackupImage),
+        111 RetainedTopicChanged { topic: TopicId, record: Option<RetainedTopic> },
+        112 UndeletionChanged { topic: TopicId, record: Option<Undeletion> },
     }
 }
 
@@ -370,6 +386,14 @@ impl MetadataImage {
             MetadataEvent::DeletedTopicChanged { topic, record } => match record {
                 Some(record) => self.deleted_topics.insert(*topic, record.clone()),
                 None => drop(self.deleted_topics.remove(topic)),
+            },
+            MetadataEvent::RetainedTopicChanged { topic, record } => match record {
+                Some(record) => self.retained_topics.insert(*topic, record.clone()),
+                None => drop(self.retained_topics.remove(topic)),
+            },
+            MetadataEvent::UndeletionChanged { topic, record } => match record {
+                Some(record) => self.undeletions.insert(*topic, record.clone()),
+                None => drop(self.undeletions.remove(topic)),
             },
             MetadataEvent::MirrorChanged { name, record } => match record {
                 Some(record) => self.mirrors.by_name.insert(name.clone(), record.clone()),

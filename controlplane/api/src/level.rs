@@ -86,6 +86,8 @@ impl Level {
     pub const SAFE_DEFAULTS: Level = Level(12);
     /// From here on a leader may be told to append a commit marker before the producer's next batch.
     pub const MARKERS_IN_TICKETS: Level = Level(12);
+    /// From here on deleted topics are retained, and a topic may be protected.
+    pub const RETAINED_TOPICS: Level = Level(12);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);
 

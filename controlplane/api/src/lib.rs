@@ -39,6 +39,7 @@ pub mod registration;
 pub mod replica_health;
 pub mod replica_state;
 pub mod resolver;
+pub mod retained;
 pub mod secret;
 pub mod sections;
 pub mod secured;

@@ -5,6 +5,7 @@
 use crate::ids::BrokerId;
 use crate::sections::extensible;
 use crate::tiering::RemoteLog;
+use crate::transactions::Marker;
 
 extensible! {
     /// A new field takes one line here. It must keep its default until the feature level that introduces it.
@@ -25,6 +26,9 @@ extensible! {
         /// From feature level 12 on, with a backup: the index of the last command that gave a
         /// damaged log the lead.
         20 damage_index: u64,
+        /// From feature level 12 on: the markers of the transactions that ended while the topic was
+        /// deleted. Its leader writes them before it serves.
+        21 missed_markers: Vec<Marker>,
     }
 }
 

@@ -34,6 +34,8 @@ const MIRRORED_TOPICS_V1: SectionId = SectionId::new(17, 1);
 const MIRRORED_TOPICS: SectionId = SectionId::new(17, 2);
 const BACKUP: SectionId = SectionId::new(20, 1);
 const DEFAULT_MIN_ISRS: SectionId = SectionId::new(18, 1);
+const RETAINED_TOPICS: SectionId = SectionId::new(21, 1);
+const UNDELETIONS: SectionId = SectionId::new(22, 1);
 
 crate::sectioned! { MetadataImage: 120 was [1 below 6: ImageV1, 2 below 9: ImageV2] }
 
@@ -70,6 +72,8 @@ impl Sectioned for MetadataImage {
         }
         sections.put(BACKUP, &self.backup);
         sections.put(DEFAULT_MIN_ISRS, &self.default_min_isrs);
+        sections.put(RETAINED_TOPICS, &self.retained_topics);
+        sections.put(UNDELETIONS, &self.undeletions);
     }
 
     fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
@@ -111,6 +115,8 @@ impl Sectioned for MetadataImage {
                 topics: mirrored_topics,
             },
             backup: sections.take(BACKUP)?,
+            retained_topics: sections.take(RETAINED_TOPICS)?,
+            undeletions: sections.take(UNDELETIONS)?,
             ..parts.into()
         })
     }

@@ -132,12 +132,12 @@ pub struct DeletedTopic {
     pub partitions: Vec<(LeaderEpoch, Option<RemoteLog>)>,
 }
 
-/// Brings back the topic that was deleted last under a name.
+/// Brings back the topic that was deleted last under a name, or the one whose id that is.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct TopicRestore {
     pub name: String,
     pub new_name: String,
-    /// Random, so that a repeated command is recognized.
+    /// Random, so that a repeated command is recognized. A retained topic keeps its own id.
     pub new_id: TopicId,
 }
 

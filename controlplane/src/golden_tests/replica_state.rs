@@ -12,6 +12,7 @@ pub(super) fn event() -> MetadataEvent {
         topic: TOPIC,
         partition: 1,
         state: ReplicaState {
+            missed_markers: Vec::new(),
             damage_index: 0,
             adding: vec![BrokerId(4), BrokerId(5)],
             removing: vec![BrokerId(3)],

@@ -446,6 +446,8 @@ pub(super) fn events() -> Vec<MetadataEvent> {
 
 pub(super) fn image() -> MetadataImage {
     MetadataImage {
+        retained_topics: Default::default(),
+        undeletions: Default::default(),
         index: 77,
         term: 3,
         cluster_id: text("mQxNyM-0RYK1AUOhzXb8dw"),

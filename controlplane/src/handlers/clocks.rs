@@ -40,6 +40,10 @@ impl<B: Backend> Handlers<B> {
         tracker.bounds(|| self.clock_voters(), now_ms)
     }
 
+    pub(super) fn clock_bounds(&self) -> Option<ClockBounds> {
+        self.exchange_clocks(self.own_server(), self.0.host_clock_ms())
+    }
+
     pub(crate) fn clock_status(&self) -> Result<ClockStatus, ControlError> {
         self.0.require_leader(RaftGroup::Meta)?;
         Ok((self.clock_tracker()).status(self.own_server(), self.now_ms()))

@@ -45,6 +45,8 @@ impl<B: Backend> Handler<Status> for Handlers<B> {
                 replica_states: Map::default(),
                 store_claims: Default::default(),
                 deleted_topics: Map::default(),
+                retained_topics: Map::default(),
+                undeletions: Map::default(),
                 mirrors: Default::default(),
                 ..backend.meta(|state| state.image().clone())
             },

@@ -104,6 +104,10 @@ impl<B: Backend> Handler<AddMirroredTopics> for Handlers<B> {
 impl<B: Backend> Handler<ReverseTopic> for Handlers<B> {
     async fn handle(&self, ReverseTopic { name, reversal }: ReverseTopic) -> Outcome<ReverseTopic> {
         self.0.require_leader(RaftGroup::Meta)?;
+        let action = "reverse it, which truncates it";
+        (self.0).meta(|state| {
+            crate::proposal::check_unprotected(state.image(), reversal.topic, action)
+        })?;
         self.change_meta(MetaCommand::ReverseTopic { name, reversal })
             .await
     }

@@ -7,6 +7,7 @@ mod balancing;
 mod brokers;
 mod clocks;
 mod cluster;
+mod deletion;
 mod failures;
 mod groups;
 pub(crate) mod metrics;

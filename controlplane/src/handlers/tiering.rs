@@ -7,13 +7,12 @@ use crate::offsets::{OffsetsState, export};
 use crate::proposal;
 use control_api::calls::{
     BeginExport, ChangeBackup, ChangeTiers, ExportOffsets, Handler, Outcome, ReadExport,
-    RenewStoreClaim, RestoreTopic, TopicResults,
+    RenewStoreClaim,
 };
 use control_api::message::ControlError;
 use control_api::offsets_export::ExportBegun;
 use control_api::tiering::CHANGES_MAX;
 use std::sync::{MutexGuard, PoisonError};
-use tracing::info;
 
 impl<B: Backend> Handler<ChangeTiers> for Handlers<B> {
     async fn handle(&self, ChangeTiers { broker, changes }: ChangeTiers) -> Outcome<ChangeTiers> {
@@ -29,18 +28,6 @@ impl<B: Backend> Handler<ChangeTiers> for Handlers<B> {
 impl<B: Backend> Handler<RenewStoreClaim> for Handlers<B> {
     async fn handle(&self, call: RenewStoreClaim) -> Outcome<RenewStoreClaim> {
         self.change_meta(MetaCommand::RenewStoreClaim(call.0)).await
-    }
-}
-
-impl<B: Backend> Handler<RestoreTopic> for Handlers<B> {
-    async fn handle(&self, call: RestoreTopic) -> Outcome<RestoreTopic> {
-        let RestoreTopic(restore) = call;
-        (self.0).meta(|state| self.check_name_reuse(state, &restore.new_name))?;
-        let results: TopicResults = self.change_meta(MetaCommand::RestoreTopic(restore)).await?;
-        for topic in results.iter().flatten() {
-            info!(topic = topic.name, id = %topic.id, "topic restored");
-        }
-        Ok(results)
     }
 }
 

@@ -4,11 +4,11 @@ use super::{Backend, Handlers};
 use crate::command::MetaCommand;
 use crate::proposal;
 use control_api::calls::{
-    AlterConfigs, CreatePartitions, CreateTopics, DeleteTopics, Handler, Outcome, TopicResults,
+    AlterConfigs, CreatePartitions, CreateTopics, Handler, Outcome, TopicResults,
 };
 use control_api::message::{ControlError, NewPartitions, NewTopic};
 use control_api::offsets_topic::is_offsets_topic;
-use tracing::{info, warn};
+use tracing::info;
 
 impl<B: Backend> Handler<CreateTopics> for Handlers<B> {
     async fn handle(&self, call: CreateTopics) -> Outcome<CreateTopics> {
@@ -30,23 +30,6 @@ impl<B: Backend> Handler<CreateTopics> for Handlers<B> {
             results = change_topics(self, command, call.validate_only, "topic created").await?;
         }
         Ok(proposal::weave(proposal::weave(results, in_use), refused))
-    }
-}
-
-impl<B: Backend> Handler<DeleteTopics> for Handlers<B> {
-    async fn handle(&self, call: DeleteTopics) -> Outcome<DeleteTopics> {
-        let command = MetaCommand::DeleteTopics(call.topics);
-        let restorable = || (self.0).meta(|state| state.image().deleted_topics.clone());
-        let before = restorable();
-        let results = change_topics(self, command, false, "topic deleted").await;
-        let after = restorable();
-        for (_, topic) in before.iter().filter(|(id, _)| !after.contains_key(id)) {
-            warn!(
-                topic = topic.name,
-                "a deleted topic can no longer be restored, because newer ones take its place"
-            );
-        }
-        results
     }
 }
 

@@ -1,8 +1,9 @@
 //! Keeps the remote tiers of deleted topics for a while, and restores topics from them (feature level 10).
 
-use super::{Change, tiering, topics};
+use super::{Change, retained, tiering, topics};
 use control_api::ids::{LeaderEpoch, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage, TopicRecord};
+use control_api::level::Level;
 use control_api::message::{ControlError, NewTopic};
 use control_api::tiering::{DeletedTopic, TopicRestore};
 
@@ -31,29 +32,36 @@ pub(super) fn keep(change: &mut Change, topic: &TopicRecord) {
         partitions,
     };
     set(change, topic.id, Some(record));
-    while let Some(oldest) = oldest_beyond_limits(change.image) {
+    let sizes = |(id, it): (&TopicId, &DeletedTopic)| (*id, it.index, it.partitions.len());
+    while let Some(oldest) = oldest_beyond_limits(change.image.deleted_topics.iter().map(sizes)) {
         set(change, oldest, None);
+        retained::forget(change, oldest);
     }
 }
 
-fn oldest_beyond_limits(image: &MetadataImage) -> Option<TopicId> {
-    let all = &image.deleted_topics;
-    let partitions: usize = all.values().map(|it| it.partitions.len()).sum();
-    let (oldest, _) = all.iter().min_by_key(|(_, it)| it.index)?;
+/// Each item is a topic, the index of its deletion and its number of partitions.
+pub(super) fn oldest_beyond_limits(
+    topics: impl Iterator<Item = (TopicId, u64, usize)>,
+) -> Option<TopicId> {
+    let all = Vec::from_iter(topics);
+    let partitions: usize = all.iter().map(|(.., partitions)| partitions).sum();
+    let (oldest, ..) = all.iter().min_by_key(|(_, index, _)| *index)?;
     (all.len() > TOPICS_MAX || partitions > PARTITIONS_MAX).then_some(*oldest)
 }
 
-/// Gives up the topics whose restore window has ended. Brokers then delete the objects.
+/// Gives up the topics whose restore window and retention have ended. Brokers then delete the objects.
 pub(super) fn expire(change: &mut Change, window_ms: u64) {
     let now_ms = change.image.store_claims.elapsed_ms;
     for (id, record) in change.image.deleted_topics.clone().iter() {
-        if record.deleted_ms.saturating_add(window_ms) <= now_ms {
+        if record.deleted_ms.saturating_add(window_ms) <= now_ms
+            && !change.image.retained_topics.contains_key(id)
+        {
             set(change, *id, None);
         }
     }
 }
 
-/// The topic gets a new id, so no replica of the deleted one is taken for one of its own. Its leaders continue after the remote ends.
+/// Undeletes a retained topic. Any other gets a new id, so no replica of the deleted one is taken for one of its own. Its leaders continue after the remote ends.
 pub(super) fn restore(
     change: &mut Change,
     wanted: &TopicRestore,
@@ -61,10 +69,20 @@ pub(super) fn restore(
     if let Some(restored) = change.image.topics.get(&wanted.new_id) {
         return Ok(restored.clone());
     }
-    let all = change.image.deleted_topics.clone();
-    let named = all.iter().filter(|(_, it)| it.name == wanted.name);
-    let newest = named.max_by_key(|(_, it)| it.index);
-    let (id, deleted) = newest.ok_or_else(|| not_found(change.image))?;
+    if let Some(result) = retained::repeated(change.image, wanted.new_id) {
+        return result;
+    }
+    let takes_ids = change.image.feature_level >= Level::RETAINED_TOPICS;
+    let is_named = |(id, name, _): &(TopicId, &str, u64)| {
+        *name == wanted.name || takes_ids && id.to_string() == wanted.name
+    };
+    let named = change.image.restorable_topics().filter(is_named);
+    let newest = named.max_by_key(|(.., index)| *index);
+    let (id, ..) = newest.ok_or_else(|| not_found(change.image))?;
+    if let Some(retained) = change.image.retained_topics.get(&id).cloned() {
+        return retained::undelete(change, retained, wanted);
+    }
+    let deleted = change.image.deleted_topics[&id].clone();
     let new = NewTopic {
         name: wanted.new_name.clone(),
         id: wanted.new_id,
@@ -79,22 +97,21 @@ pub(super) fn restore(
     for (number, (_, remote)) in (0..).zip(&deleted.partitions) {
         tiering::set(change, (topic.id, number), *remote);
     }
-    set(change, *id, None);
+    set(change, id, None);
     Ok(topic)
 }
 
 fn not_found(image: &MetadataImage) -> ControlError {
-    let mut all = Vec::from_iter(image.deleted_topics.values());
-    all.sort_by_key(|it| std::cmp::Reverse(it.index));
-    let names = Vec::from_iter(all.iter().take(NAMES_SHOWN_MAX).map(|it| it.name.as_str()));
-    let reason =
-        "it was not deleted, had no records in the object store, or its restore window has ended";
+    let mut all = Vec::from_iter(image.restorable_topics());
+    all.sort_by_key(|(.., index)| std::cmp::Reverse(*index));
+    let names = Vec::from_iter(all.iter().take(NAMES_SHOWN_MAX).map(|(_, name, _)| *name));
+    let reason = "it was not deleted, or its restore window has ended";
     ControlError::InvalidRequest(match names.is_empty() {
         true => reason.to_owned(),
         false => format!("{reason}; these can be restored: {}", names.join(", ")),
     })
 }
 
-fn set(change: &mut Change, topic: TopicId, record: Option<DeletedTopic>) {
+pub(super) fn set(change: &mut Change, topic: TopicId, record: Option<DeletedTopic>) {
     change.push(MetadataEvent::DeletedTopicChanged { topic, record });
 }

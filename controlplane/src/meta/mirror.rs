@@ -294,7 +294,7 @@ fn delete(change: &mut Change, name: &str, deletes_topics: bool) -> Outcome {
         )));
     }
     for id in copies {
-        topics::delete(change, id)?;
+        topics::delete(change, id, None)?;
     }
     for topic in own_topics(change, name) {
         let known = change.image.mirrors.topics.get(&topic).cloned();

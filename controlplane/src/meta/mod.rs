@@ -24,6 +24,7 @@ mod recovery;
 mod replica_state;
 mod replicas;
 mod reports;
+mod retained;
 mod security;
 mod stale_names;
 mod storage_health;
@@ -259,9 +260,33 @@ impl MetaState {
             ),
             MetaCommand::DeleteTopics(ids) => Response::Topics(
                 ids.iter()
-                    .map(|id| topics::delete(&mut change, *id))
+                    .map(|id| topics::delete(&mut change, *id, None))
                     .collect(),
             ),
+            MetaCommand::DeleteAndRetainTopics {
+                topics: ids,
+                retained,
+                deleted_ms,
+            } => {
+                let delete = |id: &TopicId| {
+                    let retained_from_ms = retained.contains(id).then_some(*deleted_ms);
+                    topics::delete(&mut change, *id, retained_from_ms)
+                };
+                Response::Topics(ids.iter().map(delete).collect())
+            }
+            MetaCommand::PurgeTopics(purge) => {
+                retained::purge(&mut change, purge);
+                done(Ok(()))
+            }
+            MetaCommand::RecordMarkers(markers) => Response::Done(
+                (markers.iter())
+                    .map(|(key, marker)| retained::record_marker(&mut change, *key, *marker))
+                    .collect(),
+            ),
+            MetaCommand::ClearMarkers { partition, markers } => {
+                retained::clear_markers(&mut change, *partition, markers);
+                done(Ok(()))
+            }
             MetaCommand::CreatePartitions(new) => Response::Topics(
                 new.iter()
                     .map(|new| topics::extend(&mut change, new))
@@ -520,6 +545,8 @@ impl Change<'_> {
             | MetadataEvent::StoreClaimsChanged(_)
             | MetadataEvent::BackupChanged(_)
             | MetadataEvent::DeletedTopicChanged { .. }
+            | MetadataEvent::RetainedTopicChanged { .. }
+            | MetadataEvent::UndeletionChanged { .. }
             | MetadataEvent::MirrorChanged { .. }
             | MetadataEvent::MirroredTopicChanged { .. }
             | MetadataEvent::GroupConfigsChanged { .. } => return 0,

@@ -26,6 +26,7 @@ pub(super) fn publish(change: &mut Change, key: (TopicId, u32)) {
     let published = change.image.replica_state(topic, partition);
     state.remote = published.and_then(|it| it.remote);
     state.damage_index = published.map_or(0, |it| it.damage_index);
+    state.missed_markers = published.map_or_else(Vec::new, |it| it.missed_markers.clone());
     if state != *published.unwrap_or(&ReplicaState::default()) {
         change.push(MetadataEvent::ReplicaStateChanged {
             topic,

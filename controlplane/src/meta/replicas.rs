@@ -14,7 +14,7 @@
 //! operator who gives up what is missing has one elected that is not in sync (`kafka-leader-election --election-type unclean`).
 
 use super::unpublished::Partition;
-use super::{Change, brokers, configs, election, reports, storage_health};
+use super::{Change, brokers, configs, election, reports, retained, storage_health};
 use control_api::ids::{BrokerId, RegisteredBroker, TopicId};
 use control_api::image::TopicRecord;
 use control_api::level::Level;
@@ -35,6 +35,7 @@ pub(super) fn told_disk(change: &mut Change, id: BrokerId, disk: BrokerDisk, in_
         (change.rules.tracks_integrity, change.uses_recovery_rule());
     if let Some(previous) = known.filter(|known| *known != disk.id) {
         storage_health::record_sole_replicas(change, id, LossCause::OtherDisk);
+        retained::note_emptied(change, id, LossCause::OtherDisk);
         leave(change, id, |_, mut partition| {
             let has_others = partition.record.replicas.len() > 1;
             if tracks_integrity && has_others && partition.complete().any(|it| it == id) {
@@ -47,6 +48,7 @@ pub(super) fn told_disk(change: &mut Change, id: BrokerId, disk: BrokerDisk, in_
         }
     }
     if disk.lost_power {
+        retained::note_power_loss(change, id);
         let by_default = configs::cache_writes_by_default(change.image);
         let marks_incoming = change.image.feature_level >= Level::INCOMING_REPLICAS;
         leave(change, id, |topic, mut partition| {

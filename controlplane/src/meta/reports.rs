@@ -13,7 +13,7 @@
 
 use super::integrity::FinalLog;
 use super::unpublished::Partition;
-use super::{Change, brokers, election, replicas, storage_health};
+use super::{Change, brokers, election, replicas, retained, storage_health};
 use control_api::ids::{BrokerId, DiskId, RegisteredBroker, TopicId};
 use control_api::level::Level;
 use control_api::message::{ControlError, Response};
@@ -39,6 +39,7 @@ pub(super) fn disk_generation(
     if is_older {
         let keeps_report = change.uses_recovery_rule();
         storage_health::record_sole_replicas(change, broker.id, LossCause::OlderCopy);
+        retained::note_emptied(change, broker.id, LossCause::OlderCopy);
         replicas::leave(change, broker.id, |_, mut partition| {
             take_absent_disk(&mut partition, broker.id, disk);
             Some(partition.incomplete(broker.id, keeps_report))

@@ -38,6 +38,7 @@ const REMOVED_BROKERS: SectionId = SectionId::new(116, 1);
 const INTACT_SINCE: SectionId = SectionId::new(117, 1);
 const DELETED_NAMES: SectionId = SectionId::new(122, 1);
 const FENCED_PEERS: SectionId = SectionId::new(123, 1);
+const SAVED_TOPICS: SectionId = SectionId::new(124, 1);
 
 control_api::sectioned! {
     MetaState: 225 was [1 below 3: StateV1, 2 below 4: StateV2, 3 below 6: StateV3, 4 below 8: StateV4, 5 below 9: StateV5]
@@ -66,6 +67,7 @@ impl Sectioned for MetaState {
         sections.put(INTACT_SINCE, &self.unpublished.intact_since);
         sections.put(DELETED_NAMES, &self.unpublished.stale_names.deletions);
         sections.put(FENCED_PEERS, &self.unpublished.stale_names.peers);
+        sections.put(SAVED_TOPICS, &self.unpublished.retained);
     }
 
     fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
@@ -81,6 +83,7 @@ impl Sectioned for MetaState {
             lost_racks: sections.take(LOST_RACKS)?,
             removed_brokers: sections.take(REMOVED_BROKERS)?,
             intact_since: sections.take(INTACT_SINCE)?,
+            retained: sections.take(SAVED_TOPICS)?,
             stale_names: StaleNames {
                 deletions: sections.take(DELETED_NAMES)?,
                 peers: sections.take(FENCED_PEERS)?,

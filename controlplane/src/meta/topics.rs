@@ -1,6 +1,6 @@
 //! Creating, deleting and extending topics.
 
-use super::{Change, balancing, deleted_topics, placement};
+use super::{Change, balancing, deleted_topics, placement, retained};
 use control_api::ids::{LeaderEpoch, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage, PartitionRecord, TopicRecord};
 use control_api::message::{ControlError, NewPartitions, NewTopic};
@@ -39,12 +39,7 @@ pub(super) fn create_in_epochs(
             "the topic id must not be zero".to_owned(),
         ));
     }
-    let topics_max = change.rules.topics_max;
-    if change.image.topics.len() >= topics_max {
-        return Err(ControlError::InvalidRequest(format!(
-            "The cluster can have at most {topics_max} topics."
-        )));
-    }
+    check_topic_count(change)?;
     let mut partitions = match new.assignment.is_empty() {
         true => {
             let count = check_count(change, 0, new.partitions)?;
@@ -81,10 +76,33 @@ pub(super) fn create_in_epochs(
     Ok(record)
 }
 
-/// Answers with the record that was deleted.
-pub(super) fn delete(change: &mut Change, id: TopicId) -> Result<TopicRecord, ControlError> {
+fn check_topic_count(change: &Change) -> Result<(), ControlError> {
+    let topics_max = change.rules.topics_max;
+    if change.image.topics.len() >= topics_max {
+        return Err(ControlError::InvalidRequest(format!(
+            "The cluster can have at most {topics_max} topics."
+        )));
+    }
+    Ok(())
+}
+
+/// Whether the cluster can have another topic with so many partitions.
+pub(super) fn check_capacity(change: &Change, partitions: usize) -> Result<(), ControlError> {
+    check_topic_count(change)?;
+    check_count(change, 0, i32::try_from(partitions).unwrap_or(i32::MAX)).map(drop)
+}
+
+/// Answers with the record that was deleted. With a time, the topic can be undeleted.
+pub(super) fn delete(
+    change: &mut Change,
+    id: TopicId,
+    retained_from_ms: Option<i64>,
+) -> Result<TopicRecord, ControlError> {
     let known = change.image.topics.get(&id).cloned();
     let record = known.ok_or(ControlError::UnknownTopic)?;
+    if let Some(deleted_ms) = retained_from_ms {
+        retained::retain(change, &record, deleted_ms);
+    }
     deleted_topics::keep(change, &record);
     super::stale_names::note_deletion(change, &record);
     if change.image.mirrors.topics.contains_key(&id) {
@@ -97,6 +115,9 @@ pub(super) fn delete(change: &mut Change, id: TopicId) -> Result<TopicRecord, Co
     let deleted_max = change.rules.deleted_topics_max;
     change.unpublished.forget_topic(id, deleted_max);
     change.integrity.forget_topic(id);
+    if !change.image.retained_topics.contains_key(&id) {
+        retained::forget(change, id);
+    }
     Ok(record)
 }
 

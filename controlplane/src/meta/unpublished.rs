@@ -2,6 +2,7 @@
 
 use super::integrity::{FinalLog, Integrity, PartitionIntegrity};
 use super::reassignment::Moves;
+use super::retained::SavedTopic;
 use super::stale_names::StaleNames;
 use crate::command::AvoidedBrokers;
 use control_api::balancing::MoveReason;
@@ -37,6 +38,7 @@ pub(super) struct Unpublished {
     /// Partitions of manual topics that the balancer put into fewer racks, and how many they had.
     pub(super) lost_racks: Map<(TopicId, u32), u32>,
     pub(super) stale_names: StaleNames,
+    pub(super) retained: Map<TopicId, SavedTopic>,
 }
 
 /// What there is to say of a partition's replicas that are not in sync.

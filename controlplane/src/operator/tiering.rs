@@ -11,7 +11,7 @@ use control_api::client::ControlClient;
 use control_api::ids::TopicId;
 use control_api::inspection::{Inspected, Inspection, StoreState};
 use control_api::message::{ControlError, NodeStatus};
-use control_api::tiering::TopicRestore;
+use control_api::tiering::{DeletedTopic, TopicRestore};
 use serde_json::{Value, json};
 
 /// What the metadata says about the object store. Brokers report its failures separately.
@@ -71,7 +71,7 @@ impl StoreSummary {
     }
 }
 
-/// Brings back a deleted tiered topic. Without one, it loads the backup's copy of a topic that has
+/// Brings back a deleted topic. Without one, it loads the backup's copy of a topic that has
 /// lost records.
 pub async fn restore_topic(
     client: &ControlClient,
@@ -89,6 +89,14 @@ pub async fn restore_topic(
     if request.from_backup || request.partitions.is_some() {
         return load().await;
     }
+    // A topic that has lost records may have the name of one that was deleted before it.
+    let is_tiered = |(_, it): (&TopicId, &DeletedTopic)| it.name == name;
+    if let Some(topic) = existing
+        && !image.deleted_topics.iter().any(is_tiered)
+        && backup::needs_backup(client, &image, topic.id).await?
+    {
+        return load().await;
+    }
     let restore = TopicRestore {
         name: name.to_owned(),
         new_name: new_name.to_owned(),
@@ -100,9 +108,6 @@ pub async fn restore_topic(
             bail!("{failed}: topic {new_name} exists; choose another name with --as")
         }
         Some(Err(ControlError::InvalidRequest(reason))) => match existing {
-            Some(topic) if backup::needs_backup(client, &image, topic.id).await? => {
-                return load().await;
-            }
             Some(_) if image.backup.restorable().is_some() => {
                 bail!("{failed}: {reason}; --from-backup loads the backup's copy of the live topic")
             }
@@ -116,6 +121,11 @@ pub async fn restore_topic(
             "{:#}\n",
             json!({ "topic": new_name, "partitions": partitions })
         ),
+        Form::Table if image.retained_topics.contains_key(&topic.id) => {
+            format!(
+                "restored topic {new_name} with {partitions} partitions, its configs and its groups' offsets\n"
+            )
+        }
         Form::Table => format!(
             "restored topic {new_name} with {partitions} partitions and its configs\n\
              not restored: the records that had not been uploaded, and the groups' committed offsets\n"

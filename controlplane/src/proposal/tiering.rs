@@ -1,15 +1,12 @@
 //! Checks on tiered storage that need the feature level or a topic's other configs.
 
-use crate::meta::config_items;
+use config_tables::Configs;
 use config_tables::backup;
 use config_tables::topic_config::{check_tiering, check_tiering_defaults};
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError};
-use std::collections::BTreeMap;
-
-type Configs = BTreeMap<String, String>;
 
 /// Checks the configs that a topic is to have instead of `current`.
 pub(super) fn check(
@@ -62,38 +59,13 @@ pub(super) fn kept_restore(
 pub(super) fn check_change(
     image: &MetadataImage,
     current: &Configs,
-    change: &ConfigChange,
-    list_defaults: &Configs,
+    resource: &ConfigResource,
+    wanted: Configs,
 ) -> Result<(), ControlError> {
-    if matches!(change.resource, ConfigResource::Group(_)) {
-        return Ok(());
-    }
-    let mut wanted = match change.replace_all {
-        true => Configs::new(),
-        false => current.clone(),
-    };
-    for operation in &change.operations {
-        let list = |name: &String| {
-            let value = wanted.get(name).or(list_defaults.get(name));
-            value.cloned().unwrap_or_default()
-        };
-        match operation {
-            ConfigOperation::Set(name, value) => wanted.insert(name.clone(), value.clone()),
-            ConfigOperation::Delete(name) => wanted.remove(name),
-            ConfigOperation::Append(name, value) => {
-                let items = Vec::from_iter(config_items(&format!("{},{value}", list(name))));
-                wanted.insert(name.clone(), items.join(","))
-            }
-            ConfigOperation::Subtract(name, value) => {
-                let mut items = Vec::from_iter(config_items(&list(name)));
-                config_items(value).for_each(|removed| items.retain(|it| *it != removed));
-                wanted.insert(name.clone(), items.join(","))
-            }
-        };
-    }
-    match change.resource {
-        ConfigResource::Broker(broker) => check_defaults(image, broker, current, wanted),
-        _ => check(image, current, &wanted),
+    match resource {
+        ConfigResource::Broker(broker) => check_defaults(image, *broker, current, wanted),
+        ConfigResource::Topic(_) => check(image, current, &wanted),
+        ConfigResource::Group(_) => Ok(()),
     }
 }
 

@@ -92,9 +92,10 @@ fn raise(mut image: MetadataImage) -> Option<MetadataImage> {
     image.security.endpoints.clear();
     // The restored controllers know of no reassignment, and of no eligible or failed replica.
     for (key, state) in std::mem::take(&mut image.replica_states).iter() {
-        if state.remote.is_some() {
+        if state.remote.is_some() || !state.missed_markers.is_empty() {
             let state = ReplicaState {
                 remote: state.remote,
+                missed_markers: state.missed_markers.clone(),
                 ..ReplicaState::default()
             };
             image.replica_states.insert(*key, state);
@@ -114,6 +115,13 @@ fn raise(mut image: MetadataImage) -> Option<MetadataImage> {
     for id in ids {
         for partition in &mut image.topics.get_mut(&id)?.partitions {
             raise_partition(partition, image.feature_level)?;
+        }
+    }
+    for id in Vec::from_iter(image.retained_topics.keys().copied()) {
+        for partition in &mut image.retained_topics.get_mut(&id)?.record.partitions {
+            let holders = partition.in_sync.clone();
+            raise_partition(partition, image.feature_level)?;
+            partition.in_sync = holders;
         }
     }
     Some(image)

@@ -63,10 +63,13 @@ impl ImageCopy {
         self.divergences
     }
 
-    /// What changed and which topics were deleted since the last call.
+    /// What changed and which topics were deleted for good since the last call.
     pub(super) fn take_changes(&mut self) -> (Changed, Vec<TopicId>) {
         let changed = std::mem::replace(&mut self.changed, Changed::Topics(BTreeSet::new()));
-        (changed, std::mem::take(&mut self.deleted))
+        let mut deleted = std::mem::take(&mut self.deleted);
+        let mut seen = BTreeSet::new();
+        deleted.retain(|id| !self.image.is_live_or_retained(*id) && seen.insert(*id));
+        (changed, deleted)
     }
 
     /// The place to go on from; the very beginning asks for a snapshot.
@@ -127,8 +130,13 @@ impl ImageCopy {
 }
 
 fn deleted_topic(event: &MetadataEvent) -> Option<TopicId> {
-    let MetadataEvent::TopicDeleted(id) = event else {
-        return None;
-    };
-    Some(*id)
+    if let MetadataEvent::TopicDeleted(topic)
+    | MetadataEvent::RetainedTopicChanged {
+        topic,
+        record: None,
+    } = event
+    {
+        return Some(*topic);
+    }
+    None
 }

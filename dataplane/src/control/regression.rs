@@ -63,6 +63,8 @@ pub(super) fn check_event(ours: &MetadataImage, event: &MetadataEvent) -> Checke
         | MetadataEvent::StoreClaimsChanged(_)
         | MetadataEvent::BackupChanged(_)
         | MetadataEvent::DeletedTopicChanged { .. }
+        | MetadataEvent::RetainedTopicChanged { .. }
+        | MetadataEvent::UndeletionChanged { .. }
         | MetadataEvent::MirrorChanged { .. }
         | MetadataEvent::MirroredTopicChanged { .. }
         | MetadataEvent::GroupConfigsChanged { .. } => Ok(()),

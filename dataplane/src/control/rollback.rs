@@ -254,7 +254,11 @@ impl GuardedImage {
         if theirs.index / RESTORE_INDEX_STEP > ours.index / RESTORE_INDEX_STEP {
             return Ok(());
         }
-        if let Some(topic) = self.deleted.iter().find_map(|id| theirs.topics.get(id)) {
+        let retained = ours.retained_topics.iter().filter(|(id, retained)| {
+            (theirs.undeletions.get(id)).is_none_or(|it| it.index < retained.index)
+        });
+        let mut deleted = self.deleted.iter().chain(retained.map(|(id, _)| id));
+        if let Some(topic) = deleted.find_map(|id| theirs.topics.get(id)) {
             return Err(format!("they have the deleted topic {}", topic.name));
         }
         match self.is_halted() {

@@ -165,6 +165,7 @@ fn failure(error: &ControlError) -> Option<ErrorCode> {
         ControlError::Unavailable | ControlError::NotLeader { .. } => ErrorCode::LeaderNotAvailable,
         ControlError::InvalidTopic(_) => ErrorCode::InvalidTopicException,
         ControlError::InvalidReplicationFactor(_) => ErrorCode::InvalidReplicationFactor,
+        ControlError::PolicyViolation(_) => ErrorCode::PolicyViolation,
         ControlError::UnknownTopic
         | ControlError::InvalidPartitions(_)
         | ControlError::InvalidAssignment(_)

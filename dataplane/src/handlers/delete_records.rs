@@ -135,7 +135,8 @@ async fn delete<I: Io>(
         shard.partitions.move_gate.pass().await;
     }
     let place = shard.partitions.place_of(key)?;
-    if route.config.is_compact_only() || route.config.origin == Origin::Mirror {
+    let config = &route.config;
+    if config.is_protected || config.is_compact_only() || config.origin == Origin::Mirror {
         return Err(ErrorCode::PolicyViolation);
     }
     match place {

@@ -60,11 +60,7 @@ pub(crate) async fn handle<I: Io>(
     };
     let twice = named_twice(&image, &topics);
     let mut planned = plan(&image, &topics);
-    if broker_value(
-        &configs_of_broker(&image, services.broker),
-        DELETE_TOPIC_ENABLE,
-    ) == "false"
-    {
+    if is_disabled(services) {
         refuse_deletions(&topics, &mut planned, context.to.version);
     }
     let planned = planned.into_iter();
@@ -107,6 +103,11 @@ pub(crate) async fn handle<I: Io>(
     respond(answer, context.to, |writer, version| {
         response.encode(writer, version)
     })
+}
+
+pub(super) fn is_disabled<I: Io>(services: &Services<I>) -> bool {
+    let configs = services.with_image(|image| configs_of_broker(image, services.broker));
+    broker_value(&configs, DELETE_TOPIC_ENABLE) == "false"
 }
 
 /// `smoke` may still delete its test topics, or each run would leave one behind.

@@ -4,7 +4,10 @@ use super::admin::{Refusal, outcome};
 use super::config_entries::{self, ConfigEntry, ProcessSettings};
 use super::settings_in_force;
 use super::staleness::Staleness;
-use super::{broker_loggers, config_resources, describe_connections, new_topics};
+use super::{
+    broker_loggers, config_resources, deleted_topics, describe_connections, new_topics,
+    private_resources,
+};
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
 use crate::request::context::{RequestContext, Versions};
@@ -19,6 +22,8 @@ use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
 use control_api::message::ConfigResource;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
+use kafka_client::connections::RESOURCE_TYPE as CONNECTIONS;
+use kafka_client::deleted_topics::RESOURCE_TYPE as DELETED_TOPIC;
 use std::collections::{BTreeMap, HashSet};
 use wire::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
@@ -41,8 +46,14 @@ pub(crate) async fn handle<I: Io>(
     request: &DescribeConfigsRequest<'_>,
     answer: &mut Gather,
 ) -> Result<(), RequestError> {
-    if let Some(cursor) = describe_connections::cursor(request) {
-        return describe_connections::handle(context, cursor, shard.io.now(), answer).await;
+    if let Some(cursor) = private_resources::name(request, CONNECTIONS) {
+        let page = describe_connections::page(context, cursor, shard.io.now()).await;
+        return private_resources::respond(context, (CONNECTIONS, cursor), page, answer).await;
+    }
+    if let Some(id) = private_resources::name(request, DELETED_TOPIC) {
+        let files = (&*shard.placement.retained, shard.data.as_path());
+        let topics = deleted_topics::describe(&shard.services, files, &context.access, id).await;
+        return private_resources::respond(context, (DELETED_TOPIC, id), topics, answer).await;
     }
     let is_broker = |it: DescribeConfigsResource<'_>| {
         it.resource_type == config_resources::BROKER && !it.resource_name.is_empty()

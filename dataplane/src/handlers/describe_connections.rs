@@ -1,70 +1,20 @@
 //! One page of this broker's connections, as [`kafka_client::connections`] describes it.
 
-use super::admin::{Refusal, outcome};
-use crate::io::{Gather, Instant};
+use super::admin::Refusal;
+use super::private_resources::Entry;
+use crate::io::Instant;
 use crate::request::context::RequestContext;
-use crate::request::errors::RequestError;
-use crate::request::respond::respond_in_turns;
 use crate::task::pace::Pace;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use dataplane_net::connection::directory::{Activity, Name};
-use kafka_client::connections::{ConnectionInfo, RESOURCE_TYPE};
-use wire::Array;
-use wire::messages::describe_configs::{
-    DescribeConfigsRequest, DescribeConfigsResourceResult, DescribeConfigsResponse,
-    DescribeConfigsResult,
-};
+use kafka_client::connections::ConnectionInfo;
 
 const PAGE_CONNECTIONS_MAX: usize = 250;
 /// Names full of escapes make a connection's text twenty times as long as usual.
 const PAGE_BYTES_MAX: usize = 128 << 10;
 const STEPS_PER_CONNECTION: usize = 8;
 
-struct Entry {
-    id: String,
-    json: String,
-}
-
-/// The cursor, if the request asks for connections and nothing else.
-pub(super) fn cursor<'a>(request: &DescribeConfigsRequest<'a>) -> Option<&'a str> {
-    let resource = request.resources.iter().next()?;
-    let is_ours = request.resources.len() == 1 && resource.resource_type == RESOURCE_TYPE;
-    is_ours.then_some(resource.resource_name)
-}
-
-pub(super) async fn handle(
-    context: &RequestContext<'_>,
-    cursor: &str,
-    now: Instant,
-    answer: &mut Gather,
-) -> Result<(), RequestError> {
-    let page = page(context, cursor, now).await;
-    let entries = page.iter().flatten();
-    let configs = Vec::from_iter(entries.map(|entry| DescribeConfigsResourceResult {
-        name: &entry.id,
-        value: Some(&entry.json),
-        read_only: true,
-        ..Default::default()
-    }));
-    let (error_code, error_message) = outcome(&page);
-    let results = [DescribeConfigsResult {
-        error_code,
-        error_message,
-        resource_type: RESOURCE_TYPE,
-        resource_name: cursor,
-        configs: Array::from(&configs),
-    }];
-    let response = DescribeConfigsResponse {
-        results: Array::from(&results),
-        ..Default::default()
-    };
-    respond_in_turns(answer, context.to, async |writer, version| {
-        response.encode_in_turns(writer, version).await
-    })
-    .await
-}
-
-async fn page(
+pub(super) async fn page(
     context: &RequestContext<'_>,
     cursor: &str,
     now: Instant,

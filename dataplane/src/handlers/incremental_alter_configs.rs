@@ -1,9 +1,9 @@
 //! IncrementalAlterConfigs: sets, deletes, appends to or subtracts from single keys of topics or of this broker (KIP-339).
 
 use super::admin::outcome;
-use super::broker_loggers;
 use super::config_changes::{self, Setting, Wanted};
 use super::config_resources::BROKER_LOGGER;
+use super::{broker_loggers, deleted_topics};
 use crate::io::{Gather, Io};
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -48,6 +48,9 @@ pub(crate) async fn handle<I: Io>(
                 only,
                 request.validate_only,
             )]
+        }
+        [only] if only.resource_type == kafka_client::deleted_topics::RESOURCE_TYPE => {
+            vec![deleted_topics::alter(&shard.services, context, only, request.validate_only).await]
         }
         _ => config_changes::alter(shard, access, &wanted, request.validate_only).await,
     };

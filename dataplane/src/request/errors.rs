@@ -64,6 +64,8 @@ pub fn control_error_code(error: &ControlError) -> ErrorCode {
         ControlError::UnknownGroup => ErrorCode::GroupIdNotFound,
         ControlError::TransactionEnded => ErrorCode::InvalidTxnState,
         // As Kafka for what is more than a cluster should have.
-        ControlError::LimitReached(_) => ErrorCode::PolicyViolation,
+        ControlError::LimitReached(_) | ControlError::PolicyViolation(_) => {
+            ErrorCode::PolicyViolation
+        }
     }
 }

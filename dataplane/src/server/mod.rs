@@ -98,7 +98,10 @@ impl<I: Io> Server<I> {
             throttles.clone(),
         ));
         shard.io.spawn(report::run(shard.clone()));
-        shard.io.spawn(health::run(shard.clone()));
+        shard.io.spawn(health::run(
+            shard.clone(),
+            crate::shard::retention::start_review,
+        ));
         shard.io.spawn(unflushed::run(shard.clone()));
         let leading = shard.clone();
         let on_begun = move |key| {
@@ -114,10 +117,11 @@ impl<I: Io> Server<I> {
         shard.io.spawn(balancing::run(shard.clone()));
         shard.io.spawn(active_shards::run(shard.clone()));
         shard.io.spawn(tiering::run(shard.clone()));
-        // Both mostly wait for new metadata, so one wake-up serves them.
-        let copies = futures::future::join(
+        // All mostly wait for new metadata, so one wake-up serves them.
+        let copies = futures::future::join3(
             offsets_topic::run(shard.clone()),
             crate::mirror::run(shard.clone()),
+            crate::shard::missed_markers::run(shard.clone()),
         );
         shard.io.spawn(async move { copies.await.0 });
         let shares = Shares::start(shard.clone());

@@ -106,10 +106,10 @@ async fn has_left<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool {
 }
 
 /// Runs until the shard stops.
-pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
+pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>, after_disk_review: fn(&Rc<Shard<I>>)) {
     let io = &shard.io;
     io.spawn(publish_watermarks(shard.clone()));
-    io.spawn(disk::run(shard.clone()));
+    io.spawn(disk::run(shard.clone(), after_disk_review));
     io.spawn(log_starts::run(shard.clone()));
     let mut reporter = Reporter::default();
     while !shard.stopping.get() {

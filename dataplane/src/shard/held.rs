@@ -21,6 +21,10 @@ pub(super) enum Held<I: Io> {
 pub(super) enum Fate {
     /// The deletion of the topic was committed.
     Delete,
+    /// The same, but it can be undeleted, so the closed files stay where they are.
+    Retain,
+    /// Closed files were retained, and no longer are.
+    Erase,
     /// The metadata places it on other brokers, but this one did not see it move.
     DeleteIfRedundant,
     /// The metadata does not have it, and nobody knows why.

@@ -8,10 +8,11 @@ use crate::partition::placement::shard_move::SavedState;
 use crate::partition::{Partition, PartitionIdentity};
 use crate::shard::held::{Fate, Held};
 use crate::shard::slots::renew_slot;
-use crate::shard::{Shard, health, moved_away, strays};
+use crate::shard::strays::Found;
+use crate::shard::{Shard, closed_files, health, moved_away, strays};
 use config_tables::topic_config::{Origin, TimestampType, TopicConfig};
 use control_api::ids::TopicId;
-use control_api::image::PartitionRecord;
+use control_api::image::{MetadataImage, PartitionRecord};
 use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -95,8 +96,12 @@ fn begin_opening<I: Io>(
     let topic = image.topics.get(&key.topic);
     let record = topic.and_then(|topic| topic.partitions.get(key.partition as usize));
     let is_replicated = record.is_some_and(|record| record.replicas.len() > 1);
+    let is_undeleted = shard.undeleted.borrow_mut().remove(&key);
+    shard.placement.retained.remove(key);
+    shard.placement.set_deleted(key, false);
     let config = LogConfig {
         existed_before: moved.is_some()
+            || is_undeleted
             || is_first && is_replicated && !shard.metadata.is_complete(),
         is_sole_replica: record.is_some_and(|record| record.replicas.len() == 1),
         skips_corruption: is_replicated,
@@ -106,6 +111,7 @@ fn begin_opening<I: Io>(
         shard.clone(),
         key,
         name.to_owned(),
+        topic_directory(shard, &image, key.topic, name).join(key.partition.to_string()),
         config,
         wanted_at,
         moved,
@@ -113,17 +119,25 @@ fn begin_opening<I: Io>(
     shard.io.spawn(opening);
 }
 
+pub(super) fn topic_directory<I: Io>(
+    shard: &Shard<I>,
+    image: &MetadataImage,
+    topic: TopicId,
+    name: &str,
+) -> PathBuf {
+    strays::topic_directory(&shard.data, image.directory_name(topic, name), topic)
+}
+
 /// `wanted_at`: the lowest index of an image that may have wanted it open.
 async fn open<I: Io>(
     shard: Rc<Shard<I>>,
     key: PartitionKey,
     name: String,
+    directory: PathBuf,
     config: LogConfig,
     wanted_at: u64,
     moved: Option<Box<SavedState>>,
 ) {
-    let topic = strays::topic_directory(&shard.data, &name, key.topic);
-    let directory = topic.join(key.partition.to_string());
     let identity = PartitionIdentity {
         topic: name,
         partition: key.partition,
@@ -292,6 +306,11 @@ async fn leave<I: Io>(
         }
     }
     let left = match (held, fate) {
+        (held, Fate::Retain) => Box::pin(retain(&shard, key, held, &directory)).await,
+        (_, Fate::Erase) => {
+            let erased = Box::pin(closed_files::erase(&shard.io, &directory)).await;
+            erased.map_err(LogError::from)
+        }
         (Some(Held::Open(partition)), Fate::Delete) => delete(&shard, &partition).await,
         (Some(Held::Open(partition)), Fate::SetAside | Fate::DeleteIfRedundant) => {
             partition.close_for_move().await;
@@ -305,7 +324,10 @@ async fn leave<I: Io>(
         }
     };
     if let Err(error) = left {
-        tracing::error!(directory = %directory.display(), ?fate, %error, "cannot delete the partition's files or move them to stray/");
+        tracing::error!(directory = %directory.display(), ?fate, %error, "cannot close or delete the partition's files, or move them to stray/");
+    }
+    if fate != Fate::Retain {
+        shard.placement.retained.remove(key);
     }
     let left = shard.held.borrow_mut().remove(&key);
     forget_if_released(&shard, key.topic);
@@ -329,9 +351,41 @@ async fn leave<I: Io>(
 pub(super) fn forget_if_released<I: Io>(shard: &Shard<I>, topic: TopicId) {
     let [first, last] = [0, i32::MAX].map(|partition| PartitionKey { topic, partition });
     let is_held = shard.held.borrow().range(first..=last).next().is_some();
+    let is_held = is_held || shard.placement.retained.next_of(shard.id, first).is_some();
     if !is_held && shard.deleted_topics.borrow_mut().remove(&topic) {
         shard.placement.forget(topic, shard.id);
     }
+}
+
+async fn retain<I: Io>(
+    shard: &Shard<I>,
+    key: PartitionKey,
+    held: Option<Held<I>>,
+    directory: &Path,
+) -> Result<(), LogError> {
+    let note_size = |bytes: u64| (shard.placement.retained).insert(key, directory, shard.id, bytes);
+    shard.placement.set_deleted(key, true);
+    let partition = match held {
+        Some(Held::Open(partition)) => Some(partition),
+        _ => None,
+    };
+    note_size(partition.as_ref().map_or(0, |it| it.log().bytes()));
+    // Closing and measuring need file descriptors.
+    let _permit = shard.log_shared.deletions.acquire(1).await;
+    if let Some(partition) = partition {
+        partition.close_for_move().await;
+        let log = partition.log();
+        if log.synced() == log.log_end() {
+            log.release().await?;
+        }
+    }
+    match closed_files::measure(&shard.io, directory).await {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            shard.placement.retained.remove(key);
+        }
+        bytes => note_size(bytes?),
+    }
+    Ok(())
 }
 
 async fn delete<I: Io>(shard: &Shard<I>, partition: &Partition<I>) -> Result<(), LogError> {
@@ -343,19 +397,48 @@ async fn delete<I: Io>(shard: &Shard<I>, partition: &Partition<I>) -> Result<(),
     Ok(())
 }
 
-/// Sets aside what is on disk of partitions that are gone or were moved away, once it is sure that they are: what an earlier process left
-/// of them.
-pub(super) async fn set_strays_aside<I: Io>(shard: Rc<Shard<I>>) {
-    let is_stray = |key: PartitionKey| {
-        shard.placement.claim(key) == shard.id
-            && !is_placed_here(&shard, key)
-            && !shard.held.borrow().contains_key(&key)
+/// Sends the closed files of a partition where they go, unless this shard is working on them.
+pub(super) async fn leave_closed<I: Io>(
+    shard: &Rc<Shard<I>>,
+    key: PartitionKey,
+    directory: PathBuf,
+    fate: Fate,
+) -> bool {
+    if shard.held.borrow().contains_key(&key) {
+        return false;
+    }
+    shard.held.borrow_mut().insert(key, Held::Leaving(None));
+    leave(shard.clone(), key, None, directory, fate).await;
+    true
+}
+
+/// Acts on what an earlier process left of partitions that are deleted or were moved away, once it
+/// is sure that they are.
+pub(super) async fn review_directories<I: Io>(shard: Rc<Shard<I>>) {
+    let is_wanted = |found: &Found| {
+        shard.placement.claim(found.key) == shard.id
+            && (found.is_erasing || !is_placed_here(&shard, found.key))
     };
-    for (key, directory) in strays::find(&shard.io, &shard.data, is_stray).await {
-        // The metadata may have moved on since.
-        if is_stray(key) {
-            shard.held.borrow_mut().insert(key, Held::Leaving(None));
-            leave(shard.clone(), key, None, directory, Fate::SetAside).await;
+    let retained_before = shard.retained_at_start.take();
+    for found in strays::find(&shard.io, &shard.data, is_wanted).await {
+        let topic = found.key.topic;
+        let is_retained = shard.with_image(|image| {
+            let was_retained =
+                retained_before.contains(&topic) && !image.topics.contains_key(&topic);
+            was_retained || image.retained_topics.contains_key(&topic)
+        });
+        let fate = if is_retained {
+            Fate::Retain
+        } else {
+            Fate::SetAside
+        };
+        if found.is_erasing {
+            if let Err(error) = closed_files::finish_erasing(&shard.io, &found.directory).await {
+                tracing::error!(directory = %found.directory.display(), %error, "cannot erase a deleted partition");
+            }
+        } else if is_wanted(&found) {
+            // The metadata may have moved on since the listing.
+            leave_closed(&shard, found.key, found.directory, fate).await;
         }
     }
 }

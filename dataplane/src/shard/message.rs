@@ -73,8 +73,8 @@ pub enum ClientHandoff<I: Io> {
 pub struct Metadata {
     pub image: Arc<MetadataImage>,
     pub changed: Changed,
-    /// Topics whose deletion was seen committed since the last of these messages. One that is absent for any other reason may come
-    /// back.
+    /// Topics whose deletion, or the end of their retention after it, was seen committed since the
+    /// last of these messages. One that is absent for any other reason may come back.
     pub deleted: Vec<TopicId>,
     /// Whether the image knows every topic that this broker ever had a part of, unless it was deleted.
     pub complete: bool,
@@ -126,6 +126,8 @@ impl Changed {
             | MetadataEvent::StoreClaimsChanged(_)
             | MetadataEvent::BackupChanged(_)
             | MetadataEvent::DeletedTopicChanged { .. }
+            | MetadataEvent::RetainedTopicChanged { .. }
+            | MetadataEvent::UndeletionChanged { .. }
             | MetadataEvent::MirrorChanged { .. }
             | MetadataEvent::GroupConfigsChanged { .. } => return,
         };

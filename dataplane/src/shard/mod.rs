@@ -9,6 +9,7 @@ pub(crate) mod balancing;
 pub(crate) mod batches;
 pub(crate) mod broker_calls;
 pub(crate) mod cleaner;
+mod closed_files;
 pub(crate) mod final_logs;
 pub(crate) mod health;
 mod health_state;
@@ -21,18 +22,22 @@ mod log_starts;
 pub mod mesh;
 pub mod message;
 pub(crate) mod metadata_view;
+pub(crate) mod missed_markers;
 mod move_state;
 mod moved_away;
 pub mod moves;
 pub(crate) mod new_epochs;
 mod opening_turns;
 pub(crate) mod owner_reports;
+mod partition_tasks;
 pub mod peers;
 pub mod placement;
 pub mod question;
 pub mod ready;
 pub mod reconcile;
 pub mod report;
+pub(crate) mod retained_replicas;
+pub(crate) mod retention;
 pub(crate) mod rewinds;
 pub mod serve;
 pub(crate) mod services;
@@ -53,6 +58,7 @@ use self::message::{ControlMessage, Message};
 use self::metadata_view::MetadataView;
 use self::new_epochs::NewEpochs;
 use self::opening_turns::OpeningTurns;
+use self::partition_tasks::PartitionTasks;
 use self::peers::Peers;
 use self::placement::Placement;
 use self::ready::Readiness;
@@ -78,6 +84,7 @@ use crate::partition::reading::response_memory::AnswerMemory;
 use crate::security::Security;
 use crate::settings::ShardSettings;
 use crate::task::event::Event;
+use crate::task::log_limit::LogLimit;
 use crate::task::pace::Pace;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::secured::SecretSource;
@@ -136,6 +143,11 @@ pub struct Shard<I: Io> {
     load_history: RefCell<LoadHistory>,
     /// Deleted topics of which this shard still holds partitions.
     deleted_topics: RefCell<BTreeSet<TopicId>>,
+    /// The deleted topics that any metadata has retained since the start, until it is complete.
+    retained_at_start: RefCell<BTreeSet<TopicId>>,
+    /// The replicas of undeleted topics that are yet to be opened.
+    undeleted: RefCell<BTreeSet<PartitionKey>>,
+    is_reviewing_retention: Cell<bool>,
     /// Rises only when a route, an ACL or the state of a replica here changes. Most metadata changes leave it alone.
     routing_generation: Cell<u64>,
     /// The log of one of them may have failed.
@@ -153,7 +165,9 @@ pub struct Shard<I: Io> {
     reached: Arc<[AtomicU64]>,
     pub replication: ReplicationState<I>,
     pub(crate) tiering: Rc<TieringContext<I>>,
-    pub(crate) rewinds: rewinds::Rewinds,
+    pub(crate) rewinds: PartitionTasks,
+    missed_markers: PartitionTasks,
+    missed_marker_log: LogLimit,
 }
 
 impl<I: Io> Deref for Shard<I> {
@@ -247,6 +261,9 @@ impl<I: Io> Shard<I> {
             placement: parts.placement,
             load_history: RefCell::default(),
             deleted_topics: RefCell::default(),
+            retained_at_start: RefCell::default(),
+            undeleted: RefCell::default(),
+            is_reviewing_retention: Cell::new(false),
             routing_generation: Cell::new(0),
             hindered: Rc::default(),
             held: RefCell::default(),
@@ -258,7 +275,9 @@ impl<I: Io> Shard<I> {
             opening_turns: OpeningTurns::new(logs_at_start),
             is_over_capacity: Cell::new(false),
             reached: parts.reached,
-            rewinds: rewinds::Rewinds::default(),
+            rewinds: PartitionTasks::default(),
+            missed_markers: PartitionTasks::default(),
+            missed_marker_log: LogLimit::default(),
         })
     }
 

@@ -5,6 +5,7 @@
 //! on the shard.
 
 use super::move_state::MoveState;
+use super::retained_replicas::RetainedReplicas;
 use crate::io::Instant;
 use crate::partition::placement::lanes::lanes;
 use crate::partition::placement::routes::{PartitionKey, ShardId, shard_of};
@@ -25,6 +26,7 @@ pub struct Placement {
     table: Arc<RwLock<Table>>,
     /// A panic ends the process, so nothing sees this state after one.
     pub(super) moves: Arc<AssertUnwindSafe<MoveState>>,
+    pub(crate) retained: Arc<RetainedReplicas>,
 }
 
 /// The first shards, which get the partitions.
@@ -37,7 +39,7 @@ struct ActiveShards {
 
 struct Table {
     topics: HashMap<TopicId, Topic>,
-    /// The replicas in each lane, over all topics.
+    /// The replicas in each lane, over all topics but the deleted ones.
     lane_counts: Vec<usize>,
 }
 
@@ -54,6 +56,7 @@ struct Replica {
     lane: usize,
     /// The number of active shards that `shard` was chosen for, by the lane or by the load.
     placed_for: usize,
+    is_deleted: bool,
 }
 
 impl Placement {
@@ -72,6 +75,7 @@ impl Placement {
                 lane_counts: vec![0; shards],
             })),
             moves: Arc::new(AssertUnwindSafe(MoveState::new(shards))),
+            retained: Arc::default(),
         }
     }
 
@@ -155,6 +159,7 @@ impl Placement {
             shard: ShardId(lane % active),
             lane,
             placed_for: active,
+            is_deleted: false,
         }
     }
 
@@ -180,6 +185,18 @@ impl Placement {
         replica.placed_for = active;
     }
 
+    /// The replica of a retained topic keeps its shard, but leaves its lane to others.
+    pub(super) fn set_deleted(&self, key: PartitionKey, is_deleted: bool) {
+        let table = &mut *self.write();
+        let topic = table.topics.get_mut(&key.topic);
+        let replica = topic.and_then(|it| it.replicas.get_mut(&key.partition));
+        if let Some(replica) = replica.filter(|it| it.is_deleted != is_deleted) {
+            replica.is_deleted = is_deleted;
+            let count = &mut table.lane_counts[replica.lane];
+            *count = if is_deleted { *count - 1 } else { *count + 1 };
+        }
+    }
+
     /// Forgets a deleted topic once every shard has called this.
     pub(super) fn forget(&self, id: TopicId, on: ShardId) {
         let mut table = self.write();
@@ -187,7 +204,7 @@ impl Placement {
         topic.deleted_on.insert(on);
         if topic.deleted_on.len() == self.shards {
             let topic = table.topics.remove(&id).unwrap_or_default();
-            for replica in topic.replicas.values() {
+            for replica in topic.replicas.values().filter(|it| !it.is_deleted) {
                 table.lane_counts[replica.lane] -= 1;
             }
         }

@@ -6,11 +6,12 @@ use crate::log::limits::UNCHECKPOINTED_BYTES_MAX;
 use crate::partition::placement::routes::{PartitionKey, TopicRoute};
 use crate::shard::held::{Fate, Held};
 use crate::shard::lifecycle::{
-    belongs_here, forget_if_released, hold, is_placed_here, let_go, log_config, set_strays_aside,
+    belongs_here, forget_if_released, hold, is_placed_here, let_go, log_config, review_directories,
+    topic_directory,
 };
 use crate::shard::message::{Changed, Metadata};
 use crate::shard::slots::{resign, slot, update_remote};
-use crate::shard::{Shard, standing, strays};
+use crate::shard::{Shard, standing};
 use config_tables::topic_config::{
     RACK_AWARE_SELECTOR, REPLICA_LINGER_MS, TopicConfig, broker_configs, broker_value,
 };
@@ -45,11 +46,7 @@ pub fn take<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata) {
         shard.log_shared.allow_stored_evictions();
         shard.partitions.wanted_markers.is_enabled.set(true);
     }
-    apply(
-        shard,
-        metadata,
-        before.feature_level == metadata.image.feature_level,
-    );
+    apply(shard, metadata, &before);
     pace_openings(shard);
     shard.reached[shard.id.0].store(metadata.image.index, Ordering::Release);
     shard.metadata.changed.notify();
@@ -70,8 +67,9 @@ fn pace_openings<I: Io>(shard: &Shard<I>) {
     }
 }
 
-fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, same_level: bool) {
+fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, before: &MetadataImage) {
     let image = &metadata.image;
+    let same_level = before.feature_level == image.feature_level;
     let same_standing =
         shard.metadata.registered.replace(metadata.registered) == metadata.registered && same_level;
     let configs = configs_of_broker(image, shard.broker);
@@ -86,15 +84,27 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, same_level: bool) {
         .linger
         .set_delay_ms(linger_ms.unwrap_or_default());
     let was_complete = shard.metadata.complete.replace(metadata.complete);
+    if !was_complete {
+        let retained = image.retained_topics.keys();
+        shard.retained_at_start.borrow_mut().extend(retained);
+    }
     let take = |topic: &TopicRecord| {
         let mut config = topic_config(image, topic, &configs);
         if let Some(mirrored) = image.mirrors.topics.get(&topic.id) {
             config = config.mirrored(mirrored.is_writable());
         }
         let known = shard.partitions.topic_with_id(topic.id);
+        if let Some(known) = known.as_ref().filter(|it| it.name() != topic.name) {
+            // It was deleted, and undeleted under another name.
+            shard.partitions.routes.borrow_mut().remove(topic.id);
+            leave_topic(shard, before, known, Fate::Retain);
+        }
         let same = |known: Rc<TopicRoute<I>>| known.record == *topic && known.config == config;
         if !same_standing || !known.is_some_and(same) {
             shard.placement.assign(topic, shard.broker);
+            if let Some(retained) = before.retained_topics.get(&topic.id) {
+                note_undeletion(shard, &retained.record);
+            }
             if metadata.complete {
                 give_up_moved(shard, topic, metadata.changed != Changed::Everything);
             }
@@ -120,11 +130,14 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, same_level: bool) {
         }
     };
     for route in gone {
-        let fate = match metadata.deleted.contains(&route.id) {
-            true => Fate::Delete,
-            false => Fate::SetAside,
+        let fate = if image.retained_topics.contains_key(&route.id) {
+            Fate::Retain
+        } else if metadata.deleted.contains(&route.id) {
+            Fate::Delete
+        } else {
+            Fate::SetAside
         };
-        leave_topic(shard, &route, fate);
+        leave_topic(shard, before, &route, fate);
     }
     for topic in &metadata.deleted {
         shard.deleted_topics.borrow_mut().insert(*topic);
@@ -135,7 +148,20 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, same_level: bool) {
             .topics
             .values()
             .for_each(|topic| give_up_moved(shard, topic, false));
-        shard.io.spawn(set_strays_aside(shard.clone()));
+        shard.io.spawn(review_directories(shard.clone()));
+    }
+}
+
+/// If the directory of one of these replicas is gone, its empty log must not pass for a whole one.
+fn note_undeletion<I: Io>(shard: &Shard<I>, deleted: &TopicRecord) {
+    for (partition, record) in (0..).zip(&deleted.partitions) {
+        let key = PartitionKey {
+            topic: deleted.id,
+            partition,
+        };
+        if belongs_here(shard, key, record) {
+            shard.undeleted.borrow_mut().insert(key);
+        }
     }
 }
 
@@ -198,7 +224,7 @@ fn take_topic<I: Io>(shard: &Rc<Shard<I>>, topic: &TopicRecord, config: TopicCon
 /// A replica is deleted if the deltas just received (`by_deltas`) took it away, because the controllers commit that only once the
 /// remaining replicas are in sync. A snapshot does not say why a replica is missing, so then the leader is asked.
 fn give_up_moved<I: Io>(shard: &Rc<Shard<I>>, topic: &TopicRecord, by_deltas: bool) {
-    let directory = strays::topic_directory(&shard.data, &topic.name, topic.id);
+    let directory = shard.with_image(|image| topic_directory(shard, image, topic.id, &topic.name));
     for (number, record) in (0..).zip(&topic.partitions) {
         let key = PartitionKey {
             topic: topic.id,
@@ -222,9 +248,15 @@ fn give_up_moved<I: Io>(shard: &Rc<Shard<I>>, topic: &TopicRecord, by_deltas: bo
     }
 }
 
-fn leave_topic<I: Io>(shard: &Rc<Shard<I>>, route: &TopicRoute<I>, fate: Fate) {
+/// `before` is the metadata that the route is from.
+fn leave_topic<I: Io>(
+    shard: &Rc<Shard<I>>,
+    before: &MetadataImage,
+    route: &TopicRoute<I>,
+    fate: Fate,
+) {
     shard.metrics.forget_topic(route.name());
-    let topic = strays::topic_directory(&shard.data, route.name(), route.id);
+    let topic = topic_directory(shard, before, route.id, route.name());
     for partition in 0..route.record.partitions.len() as i32 {
         let key = PartitionKey {
             topic: route.id,

@@ -1,38 +1,12 @@
 //! The elected replicas that must truncate before they lead, because their topic was reversed.
 //! `mirror/handover.rs` does it.
 
-use std::cell::RefCell;
-use std::collections::BTreeSet;
-
 use control_api::image::MetadataImage;
 
 use crate::io::Io;
 use crate::log::Offset;
 use crate::partition::Partition;
 use crate::partition::placement::routes::PartitionKey;
-
-#[derive(Default)]
-pub(crate) struct Rewinds {
-    wanted: RefCell<Vec<PartitionKey>>,
-    /// Also those that are wanted.
-    running: RefCell<BTreeSet<PartitionKey>>,
-}
-
-impl Rewinds {
-    pub(super) fn request(&self, key: PartitionKey) {
-        if self.running.borrow_mut().insert(key) {
-            self.wanted.borrow_mut().push(key);
-        }
-    }
-
-    pub(crate) fn take_wanted(&self) -> Vec<PartitionKey> {
-        self.wanted.take()
-    }
-
-    pub(crate) fn finish(&self, key: PartitionKey) {
-        self.running.borrow_mut().remove(&key);
-    }
-}
 
 /// Where the log must be truncated. No transaction may stay open, because its marker would take an
 /// offset of the source.

@@ -5,7 +5,7 @@ use crate::log::remote::format::Directory;
 use crate::partition::placement::routes::{PartitionKey, PartitionSlot, Place};
 use crate::partition::{Followers, Partition};
 use crate::shard::held::Held;
-use crate::shard::{Shard, new_epochs, rewinds};
+use crate::shard::{Shard, missed_markers, new_epochs, rewinds};
 use config_tables::topic_config::TopicConfig;
 use control_api::ids::{RegisteredBroker, TopicId};
 use control_api::image::PartitionRecord;
@@ -81,10 +81,20 @@ pub(super) fn slot<I: Io>(
                 return PartitionSlot::NotReady;
             }
             lead(shard, key, partition, record, config);
+            if shard.with_image(|image| !missed_markers::of(image, key).is_empty()) {
+                shard.missed_markers.request(key);
+                return PartitionSlot::NotReady;
+            }
             PartitionSlot::Open(partition.clone())
         }
         // The metadata is older than the log: nobody knows yet who else has it, and so how far consumers may see.
         (Some(Held::Open(partition)), true) if partition.epoch() > record.leader_epoch => {
+            PartitionSlot::NotReady
+        }
+        (Some(Held::Open(partition)), true)
+            if shard.with_image(|image| !missed_markers::of(image, key).is_empty()) =>
+        {
+            resign(partition, record);
             PartitionSlot::NotReady
         }
         // An earlier process of this broker led it. What was committed may be read; nothing is appended.

@@ -10,6 +10,7 @@ use crate::io::{Io, OpenMode};
 use crate::log::ignore_missing;
 use crate::log::replay::TOPICS;
 use crate::partition::placement::routes::PartitionKey;
+use crate::shard::closed_files::ERASING;
 use control_api::ids::TopicId;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -34,8 +35,13 @@ fn directory_name(name: &str, id: TopicId) -> String {
 /// The topic that a directory of this name belongs to, if it is one of ours.
 pub(crate) fn topic_of(directory: &str) -> Option<TopicId> {
     let (name, digits) = directory.rsplit_once('-')?;
+    parse_id(digits).filter(|_| !name.is_empty())
+}
+
+/// Accepts only what a topic id is printed as.
+pub(crate) fn parse_id(digits: &str) -> Option<TopicId> {
     let lower_hex = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-    if name.is_empty() || digits.len() != 32 || !digits.bytes().all(lower_hex) {
+    if digits.len() != 32 || !digits.bytes().all(lower_hex) {
         return None;
     }
     let mut id = [0; 16];
@@ -51,12 +57,25 @@ fn partition_of(directory: &str) -> Option<i32> {
     (number >= 0 && number.to_string() == directory).then_some(number)
 }
 
-/// Every partition that has a directory and that `is_stray` says the metadata does not have.
-pub(crate) async fn find<I: Io>(
+/// A directory in that of a topic.
+pub(super) struct Found {
+    pub(super) key: PartitionKey,
+    pub(super) directory: PathBuf,
+    /// An earlier process has begun to erase it.
+    pub(super) is_erasing: bool,
+}
+
+pub(crate) async fn has_directory<I: Io>(io: &I, data: &Path, topic: TopicId) -> bool {
+    let names = list(io, &data.join(TOPICS)).await;
+    names.iter().any(|name| topic_of(name) == Some(topic))
+}
+
+/// The directories of partitions that `is_wanted` accepts.
+pub(super) async fn find<I: Io>(
     io: &I,
     data: &Path,
-    is_stray: impl Fn(PartitionKey) -> bool,
-) -> Vec<(PartitionKey, PathBuf)> {
+    is_wanted: impl Fn(&Found) -> bool,
+) -> Vec<Found> {
     let topics = data.join(TOPICS);
     let mut found = Vec::new();
     for directory in list(io, &topics).await {
@@ -64,13 +83,16 @@ pub(crate) async fn find<I: Io>(
             continue;
         };
         for name in list(io, &topics.join(&directory)).await {
-            let Some(partition) = partition_of(&name) else {
+            let erased = name.split_once('.').filter(|it| it.1 == ERASING);
+            let Some(partition) = partition_of(erased.map_or(&name, |it| it.0)) else {
                 continue;
             };
-            let key = PartitionKey { topic, partition };
-            if is_stray(key) {
-                found.push((key, topics.join(&directory).join(name)));
-            }
+            let one = Found {
+                key: PartitionKey { topic, partition },
+                directory: topics.join(&directory).join(&name),
+                is_erasing: erased.is_some(),
+            };
+            found.extend(Some(one).filter(&is_wanted));
         }
     }
     found
@@ -151,7 +173,7 @@ async fn in_directory<I: Io, T>(
 }
 
 /// Something is not in a topic's directory any more, for good. The last one to leave removes it.
-async fn leave_directory<I: Io>(io: &I, directory: &Path) -> io::Result<()> {
+pub(super) async fn leave_directory<I: Io>(io: &I, directory: &Path) -> io::Result<()> {
     ignore_missing(io.sync_directory(directory).await)?;
     // Fails while other partitions of the topic are still there.
     let _ = io.remove_directory(directory).await;

@@ -124,6 +124,8 @@ pub(crate) struct Coordinator<I: Io> {
     held: Cell<usize>,
     failure_log: LogLimit,
     timeout_log: LogLimit,
+    /// The index of the metadata whose undeleted topics have had their transactions aborted.
+    undeletions_seen: Cell<u64>,
 }
 
 struct Loaded {
@@ -176,6 +178,7 @@ impl<I: Io> Coordinator<I> {
             held: Cell::new(0),
             failure_log: LogLimit::default(),
             timeout_log: LogLimit::default(),
+            undeletions_seen: Cell::new(0),
         })
     }
 

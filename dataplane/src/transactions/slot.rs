@@ -7,11 +7,13 @@ use crate::io::Instant;
 use crate::messages::transaction::TransactionDescription;
 use crate::task::event::Event;
 use control_api::groups::CoordinatorClaim;
+use control_api::ids::TopicId;
 use control_api::transactions::record::{
     Ending, TransactionAction, TransactionChange, TransactionRecord,
 };
 use control_api::transactions::{PARTITIONS_MAX, PartitionId};
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use wire::ErrorCode;
 
@@ -158,6 +160,13 @@ impl State {
                 decided.partitions.iter().copied().collect()
             }
             Some(_) | None => Vec::new(),
+        }
+    }
+
+    pub(super) fn time_out_if_it_writes_to(&mut self, topics: &BTreeSet<TopicId>, now: Instant) {
+        let open = self.record.as_ref().and_then(TransactionRecord::ongoing);
+        if open.is_some_and(|it| it.partitions.iter().any(|(id, _)| topics.contains(id))) {
+            self.times_out_at = now;
         }
     }
 

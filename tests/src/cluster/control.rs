@@ -337,6 +337,7 @@ impl ControlPlane {
             }
         }
         self.evictions += u64::from(backend::evict_ids(self, moment(now)));
+        backend::expire_deleted_topics(self, moment(now));
         if self.balances {
             backend::balance(self, moment(now));
         }

@@ -120,6 +120,10 @@ pub enum Effect {
     RestoredTransactionCompared,
     /// A restore ended a transaction that was open at the cut.
     RestoreWroteMarker,
+    TopicUndeleted,
+    /// A transaction had ended while one of its topics was deleted.
+    MarkerMissedWhileDeleted,
+    RetainedTopicErased,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

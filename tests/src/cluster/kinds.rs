@@ -48,9 +48,11 @@ pub enum Kind {
     WrongClock,
     /// The data directory, or a partition's, is removed while its broker runs.
     VanishingDirectory,
+    /// A topic is deleted under its clients, and undeleted after other faults.
+    Undelete,
 }
 
-const NAMES: [(Kind, &str); 23] = [
+const NAMES: [(Kind, &str); 24] = [
     (Kind::Retention, "retention"),
     (Kind::Recycling, "recycling"),
     (Kind::DeleteRecords, "delete-records"),
@@ -74,6 +76,7 @@ const NAMES: [(Kind, &str); 23] = [
     (Kind::Backup, "backup"),
     (Kind::WrongClock, "wrong-clock"),
     (Kind::VanishingDirectory, "vanishing-directory"),
+    (Kind::Undelete, "undelete"),
 ];
 
 /// Recycling takes megabytes of records, so fewer seeds draw it.

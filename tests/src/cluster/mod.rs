@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   run.rs        one history: clients at work, while things go wrong, until all is well again
-//!     ├── workload.rs  producers, consumers, topics that come and go; operator.rs: replicas that move, leaders that are elected
+//!     ├── workload.rs  producers and consumers; topics.rs: topics that come and go; operator.rs: replicas that move, leaders that are elected
 //!     │     └── keyed.rs  compacted topics and their records
 //!     ├── transactional/  transactional producers, zombies and `read_committed` consumers
 //!     ├── share/       the members of a share group
@@ -11,6 +11,7 @@
 //!     ├── troubles.rs  crashes, lost power and disks, cuts, stops, clocks
 //!     │     ├── wrong_clock.rs, vanishing.rs  a clock that is off by weeks, directories that are removed
 //!     │     └── scenarios.rs, damage.rs  unclean elections, restored disks, flipped bits, missing files (kinds.rs says which)
+//!     ├── undeletion.rs  topics that are deleted under their clients, and come back
 //!     ├── balancing.rs  decommissions and dead brokers, and what must hold of the balancer
 //!     ├── healing.rs   replacing a dead broker must not fill the other disks
 //!     ├── incident.rs  writes must succeed while partial_faults.rs last
@@ -54,8 +55,10 @@ pub mod shard_moves;
 pub mod share;
 mod small_budgets;
 pub mod stored;
+mod topics;
 pub mod transactional;
 pub mod troubles;
+pub mod undeletion;
 mod vanishing;
 pub mod workload;
 mod wrong_clock;
@@ -258,6 +261,14 @@ impl Cluster {
         });
         // A dead broker may not be fenced yet.
         current && self.is_alive(id) && !process.leaving.get() && !process.has_failed_logs()
+    }
+
+    /// Whether a shard of any broker takes its disk for full.
+    pub fn has_full_disk(&self) -> bool {
+        self.processes.borrow().values().any(|process| {
+            let shards = process.shards.borrow();
+            shards.iter().any(|it| it.shard.log_shared.disk.is_full())
+        })
     }
 
     /// What the controllers know of a partition.

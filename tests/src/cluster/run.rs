@@ -26,7 +26,8 @@ use super::shard_moves::ShardMoves;
 use super::troubles::Troubles;
 use super::workload::{self, Habits, Work, look_through};
 use super::{
-    Cluster, incident, keyed, logged_effects, operator, share, small_budgets, stored, transactional,
+    Cluster, incident, keyed, logged_effects, operator, share, small_budgets, stored,
+    transactional, undeletion,
 };
 use crate::sim::{CrashKind, FaultPlan, SimOptions};
 
@@ -48,6 +49,9 @@ const RECYCLING_WARM_UP_MS: u64 = 6_000;
 
 /// A journal is written back after this long at the latest.
 const STAGED_MS_MAX: u64 = 2_000;
+
+/// Of deleted topics.
+const RETENTIONS_MS: [u64; 3] = [0, 2_000, 86_400_000];
 
 /// Whoever is dead is missed by then.
 const MISSED_MS: u64 = 3_000;
@@ -125,6 +129,11 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
             &[("min.insync.replicas", "2")],
         );
     }
+    if !kinds.has(Kind::Undelete) {
+        undeletion::set_retention(&cluster, RETENTIONS_MS[(seed / 13 % 3) as usize]);
+    } else if kinds.has(Kind::WrongClock) {
+        undeletion::set_retention(&cluster, i64::MAX as u64);
+    }
     if kinds.has(Kind::Compaction) {
         keyed::configure_cleaners(&cluster);
     }
@@ -143,7 +152,7 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     }
     let work = Work::new(habits, &cluster);
     witness(&cluster, &work);
-    work.start(cluster.customer(), workload::administer);
+    work.start(cluster.customer(), super::topics::administer);
     work.start(cluster.customer(), operator::operate);
     if kinds.has(Kind::DeleteRecords) {
         work.start(cluster.customer(), workload::delete_records);
@@ -374,6 +383,7 @@ fn recover(cluster: &mut Cluster, work: &Rc<Work>, troubles: &mut Troubles) {
         await_write_back(cluster);
     }
     replicas::check(cluster, work);
+    undeletion::check_erased(cluster);
     tiers::check_swept(cluster);
     compaction::check_running(cluster, work, true);
     compaction::check_final(cluster, work);

@@ -5,13 +5,16 @@ use dataplane::io::{Instant, Io};
 use dataplane::limits::SHARD_SILENT_MS_MAX;
 
 use super::broker::Process;
+use super::by_id::Place;
 use super::control::Way;
 use super::coverage::Effect;
 use super::damage::{self, Damage};
 use super::kinds::Kind;
 use super::losses::{Loss, Losses};
 use super::partial_faults::PartialFault;
-use super::workload::Work;
+use super::run::start_some;
+use super::undeletion;
+use super::workload::{UNIQUE_PREFIX, Work};
 use super::wrong_clock::WrongClock;
 use super::{CLIENTS, Cluster, balancing, full_disk, host, keyed, scenarios, vanishing};
 use crate::sim::{CrashKind, FileFault, SimIo};
@@ -201,6 +204,10 @@ impl Troubles {
                     vanishing::remove_data(cluster, broker);
                 }
             }
+            // A late request to create a topic could take any other name meanwhile.
+            Kind::Undelete if place.topic.starts_with(UNIQUE_PREFIX) => {
+                self.delete_for_a_while(cluster, work, &place);
+            }
             Kind::SilentConnection => silence(cluster, broker),
             Kind::Journal => {
                 let damage = may_lose.then_some(&mut self.damage);
@@ -208,6 +215,40 @@ impl Troubles {
             }
             _ => {}
         }
+    }
+
+    fn delete_for_a_while(&mut self, cluster: &mut Cluster, work: &Work, place: &Place) {
+        // A full disk erases deleted topics, and the models of these copies do not follow a deletion.
+        let excluded = [Kind::FullDisk, Kind::Backup, Kind::Mirror];
+        if excluded.iter().any(|it| work.habits.kinds.has(*it)) {
+            return;
+        }
+        let is_full = |(_, it): &(Instant, Lasting)| matches!(it, Lasting::FullDisk(_));
+        if self.lasting.iter().any(is_full) || cluster.has_full_disk() {
+            return;
+        }
+        undeletion::delete_for_a_while(cluster, work, place, |cluster, is_waiting| {
+            if is_waiting {
+                cluster.pass(50);
+                self.end_due(cluster);
+                return start_some(cluster, 20);
+            }
+            for _ in 0..cluster.draw(4) {
+                cluster.pass(cluster.draw(1_500) >> cluster.draw(6));
+                self.end_due(cluster);
+                start_some(cluster, 2);
+                // The limits on losses know only the live topics.
+                match draw(cluster) {
+                    Trouble::DiskLost(_)
+                    | Trouble::LogFails
+                    | Trouble::FullDisk(..)
+                    | Trouble::Crash(_, CrashKind::PowerLost)
+                    | Trouble::Clock(_) => {}
+                    trouble => self.go_through(cluster, work, trouble),
+                }
+            }
+            cluster.pass(cluster.draw(1_500) >> cluster.draw(10));
+        });
     }
 
     fn jump_clock(&mut self, cluster: &Cluster) {

@@ -90,7 +90,21 @@ pub fn changes<'a>(
         } => one(Change::new("raise_feature_level", level, "")),
         Request::RestoreTopic(restore) => {
             let details = format!("as={}", restore.new_name);
-            one(Change::new("restore_topic", &restore.name, details))
+            let mut restorable = image.restorable_topics();
+            let by_id = restorable.find(|(id, ..)| id.to_string() == restore.name);
+            let name = by_id.map_or(restore.name.as_str(), |(_, name, _)| name);
+            one(Change::new("restore_topic", name, details))
+        }
+        Request::PurgeTopics(purge) => {
+            let mut purged = image.restorable_topics();
+            let first = purged.find(|(id, ..)| purge.topics.contains(id));
+            let name = first.map_or(ALL, |(_, name, _)| name);
+            let ids = Vec::from_iter(purge.topics.iter().map(TopicId::to_string));
+            one(Change::new(
+                "purge_topic",
+                name,
+                format!("id={}", ids.join(",")),
+            ))
         }
         Request::ChangeBackup(BackupChange::BeginLoad { topic, source, .. }) => {
             let details = format!("as={} from=backup", topic.name);

@@ -46,6 +46,7 @@ use crate::partitions::{
 use crate::recovery::{EpochOutcome, NewEpoch, NewLogStart, PartitionRecovery};
 use crate::registration::{BrokerRegistration, RegistrationWithoutDisk};
 use crate::replica_health::{DiskGeneration, PartitionHealth, ReplicaReports, UnflushedReport};
+use crate::retained::Purge;
 use crate::security::acl::{Acl, AclFilter};
 use crate::security::quota::QuotaChange;
 use crate::security::scram::UserChange;
@@ -55,7 +56,7 @@ use crate::storage_health::{StorageChange, StorageHealth};
 use crate::tiering::{ClaimRenewal, OffsetKey, OffsetPage, TierChange, TopicRestore};
 use crate::transactions::record::TransactionChange;
 use crate::transactions::{
-    PartitionId, ResolutionsWithOwners, StableOffsets, TransactionPage, TransactionSummary,
+    Marker, PartitionId, ResolutionsWithOwners, StableOffsets, TransactionPage, TransactionSummary,
 };
 use std::collections::BTreeMap;
 
@@ -107,6 +108,11 @@ calls! {
     19 CreateTopics { topics: Vec<NewTopic>, validate_only: bool } -> TopicResults [topics], META, Level::FIRST;
     /// Returns the deleted records.
     20 DeleteTopics { topics: Vec<TopicId> } -> TopicResults [topics], META, Level::FIRST;
+    134 PurgeTopics(purge: Purge) -> (), META, Level::RETAINED_TOPICS;
+    /// Stores the markers of deleted partitions. That of a live topic gets `TopicExists`.
+    135 RecordMarkers(markers: Vec<(PartitionId, Marker)>) -> Results [markers], META, Level::RETAINED_TOPICS;
+    /// The leader of an undeleted partition has flushed these of its missed markers.
+    136 ClearMarkers { partition: PartitionId, markers: Vec<Marker> } -> (), META, Level::RETAINED_TOPICS;
     21 CreatePartitions { topics: Vec<NewPartitions>, validate_only: bool } -> TopicResults [topics], META, Level::FIRST;
     /// Each change is atomic.
     22 AlterConfigs { changes: Vec<ConfigChange>, validate_only: bool } -> Results [changes], META, Level::FIRST;
@@ -150,7 +156,7 @@ calls! {
     70 ResolveFailure { broker: BrokerId, kind: FailureKind } -> (), META, Level::SAFE_DEFAULTS;
     71 ChangeBackup(change: BackupChange) -> (), META, Level::SAFE_DEFAULTS;
     56 RenewStoreClaim(renewal: ClaimRenewal) -> (), META, Level::TIERING;
-    /// Returns one result.
+    /// Undeletes a topic, or restores what tiered storage has of it. Returns one result.
     57 RestoreTopic(restore: TopicRestore) -> TopicResults, META, Level::TIERING;
     /// Linearizable.
     49 DescribeRecovery -> Vec<PartitionRecovery>, META, Level::RECOVERY;

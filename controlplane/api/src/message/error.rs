@@ -51,6 +51,9 @@ pub enum ControlError {
     TransactionEnded,
     #[error("the broker was removed from the cluster")]
     RemovedBroker,
+    /// A config of the topic or the cluster forbids it.
+    #[error("{0}")]
+    PolicyViolation(String),
 }
 
 impl ControlError {
@@ -69,6 +72,7 @@ impl ControlError {
             ControlError::WrongCluster(_) => ControlError::WrongCluster(none()),
             ControlError::LimitReached(_) => ControlError::LimitReached(none()),
             ControlError::UnsupportedLevel(_) => ControlError::UnsupportedLevel(none()),
+            ControlError::PolicyViolation(_) => ControlError::PolicyViolation(none()),
             ControlError::NotLeader { .. }
             | ControlError::Unavailable
             | ControlError::TopicExists

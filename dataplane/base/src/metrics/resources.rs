@@ -10,6 +10,7 @@ pub struct ResourceMetrics {
     pub disk_full: IntGaugeVec,
     pub disk_reserve_bytes: IntGaugeVec,
     pub disk_available_bytes: IntGauge,
+    pub deleted_topic_bytes: IntGauge,
     pub file_evictions: IntCounter,
     pub early_rolls: IntCounter,
 }
@@ -44,6 +45,10 @@ impl ResourceMetrics {
                 "millrace_disk_available_bytes",
                 "Disk space that is left until appends are refused, or -1 if the file system reports no size.",
             )?,
+            deleted_topic_bytes: IntGauge::new(
+                "millrace_deleted_topic_bytes",
+                "Disk space of deleted topics that can be undeleted. It is freed when the disk runs short.",
+            )?,
             file_evictions: IntCounter::new(
                 "millrace_segment_file_evictions_total",
                 "Idle segment files that were closed to stay within the open files limit.",
@@ -61,6 +66,7 @@ impl ResourceMetrics {
         registry.register(Box::new(metrics.disk_full.clone()))?;
         registry.register(Box::new(metrics.disk_reserve_bytes.clone()))?;
         registry.register(Box::new(metrics.disk_available_bytes.clone()))?;
+        registry.register(Box::new(metrics.deleted_topic_bytes.clone()))?;
         Ok(metrics)
     }
 }

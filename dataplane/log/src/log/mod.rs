@@ -89,7 +89,7 @@ pub use self::recovery::synced::SyncedSegments;
 pub use self::retention::Retention;
 pub use self::segments::disk_space::is_out_of_space;
 pub use self::segments::reserve;
-pub use self::segments::segment::ignore_missing;
+pub use self::segments::segment::{ignore_missing, remove_segment_file};
 pub use self::segments::spare::{self, SpareSegments};
 pub use self::shared::{KeptMemory, LogShared, WriteCounts};
 pub use self::transactions::abort_index::AbortIndex;

@@ -45,7 +45,7 @@ pub struct LogShared {
     pub(crate) uncheckpointed_bytes_max: Cell<Option<u64>>,
     pub(crate) tracks_arrivals: Cell<bool>,
     pub(crate) synced_segments: RefCell<SyncedSegments>,
-    pub(crate) deletions: LocalSemaphore,
+    pub deletions: LocalSemaphore,
     pub(crate) retry_lookups: LocalSemaphore,
     pub(crate) lookup_warnings: LogLimit,
     pub(crate) stores_evictions: Cell<bool>,

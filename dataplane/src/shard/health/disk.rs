@@ -7,8 +7,8 @@ use crate::shard::Shard;
 
 const REVIEW_MS: u64 = 500;
 
-/// Runs until the shard stops.
-pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>) {
+/// Runs until the shard stops. `after_review` shares its wake-ups.
+pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>, after_review: fn(&Rc<Shard<I>>)) {
     let (io, disk) = (&shard.io, &shard.log_shared.disk);
     let metrics = &shard.metrics.families.resources;
     let label = shard.id.0.to_string();
@@ -39,6 +39,7 @@ pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>) {
     };
     while !shard.stopping.get() {
         disk.review(io).await;
+        after_review(&shard);
         publish();
         shard.log_shared.spares.remove_one_if_short(io, disk).await;
         io.sleep_until(io.now().after_ms(REVIEW_MS)).await;

@@ -21,6 +21,7 @@ impl<I: Io> StateMachine for Coordinator<I> {
         self.read_config();
         self.unload_all_but(owned);
         self.owned_count.set(owned.len());
+        self.time_out_undeleted();
     }
 
     fn is_loaded(&self, claim: CoordinatorClaim) -> bool {

@@ -4,7 +4,7 @@ use super::Coordinator;
 use crate::io::Io;
 use crate::shard::batches::Batches;
 use crate::transactions::slot::Slot;
-use control_api::calls::MetadataIndex;
+use control_api::calls::{MetadataIndex, RecordMarkers};
 use control_api::ids::BrokerId;
 use control_api::image::{MetadataImage, PartitionRecord};
 use control_api::transactions::calls::MarkerSafety;
@@ -182,7 +182,31 @@ impl<I: Io> Coordinator<I> {
                 (true, false) => Err(ErrorCode::UnknownTopicOrPartition),
                 (false, _) => Err(ErrorCode::LeaderNotAvailable),
             };
-        markers.iter().map(result).collect()
+        let mut results = Vec::from_iter(markers.iter().map(result));
+        self.record_missed(markers, &mut results).await;
+        results
+    }
+
+    /// The controllers keep the markers of a topic that can be undeleted. Without them, a committed
+    /// transaction would come back open.
+    async fn record_missed(&self, markers: &[(PartitionId, Marker)], results: &mut [MarkerResult]) {
+        let image = self.metadata.image();
+        let all = markers.iter().copied().zip(results);
+        let (missed, results): (Vec<_>, Vec<_>) = all
+            .filter(|(((topic, _), _), result)| {
+                result.is_ok() && image.retained_topics.contains_key(topic)
+            })
+            .unzip();
+        if missed.is_empty() {
+            return;
+        }
+        let recorded = self.peers.call_controller(RecordMarkers(missed)).await;
+        let recorded = recorded.unwrap_or_default();
+        for (position, result) in results.into_iter().enumerate() {
+            if !recorded.get(position).is_some_and(Result::is_ok) {
+                *result = Err(ErrorCode::LeaderNotAvailable);
+            }
+        }
     }
 
     fn report_marker_failure(&self, job: &Job, lane: Lane, error: ErrorCode) {

@@ -10,6 +10,7 @@ use crate::transactions::rules::{self, Step};
 use crate::transactions::slot::{Duty, Slot};
 use control_api::transactions::record::TransactionAction;
 use process_support::printable::Printable;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 /// Until a timeout that needs a new producer id is tried again.
@@ -46,6 +47,22 @@ impl<I: Io> Coordinator<I> {
         let duty = slot.state.borrow().next_duty();
         if let Some((at, _)) = duty {
             self.set_timer(slot, at);
+        }
+    }
+
+    /// Aborts the transactions that have been open since before a topic of theirs was deleted.
+    pub(super) fn time_out_undeleted(&self) {
+        let image = self.metadata.image();
+        let seen = self.undeletions_seen.replace(image.index);
+        let undeleted = image.undeletions.iter().filter(|(_, it)| it.index > seen);
+        let undeleted = BTreeSet::from_iter(undeleted.map(|(topic, _)| *topic));
+        if undeleted.is_empty() {
+            return;
+        }
+        let loaded = self.loaded.borrow();
+        for slot in loaded.values().flat_map(|it| it.active.values()) {
+            (slot.state.borrow_mut()).time_out_if_it_writes_to(&undeleted, self.io.now());
+            self.schedule(slot);
         }
     }
 

@@ -1,4 +1,4 @@
-//! A topic that was deleted never comes back: its records are gone, and a request to make it is answered with that however late it comes.
+//! A topic that was deleted comes back only by undeletion: a request to make it is answered with that however late it comes.
 
 use std::collections::BTreeSet;
 
@@ -13,9 +13,16 @@ pub struct Deleted(BTreeSet<TopicId>);
 impl Deleted {
     /// Sees a command that was applied, its answer, and the state after it.
     pub fn saw(&mut self, command: &MetaCommand, response: &Response, state: &MetaState) {
-        if let (MetaCommand::DeleteTopics(_), Response::Topics(answers)) = (command, response) {
+        if let MetaCommand::DeleteTopics(_) | MetaCommand::DeleteAndRetainTopics { .. } = command
+            && let Response::Topics(answers) = response
+        {
             self.0
                 .extend(answers.iter().flatten().map(|topic| topic.id));
+        }
+        if let (MetaCommand::RestoreTopic(_), Response::Topics(answers)) = (command, response) {
+            for topic in answers.iter().flatten() {
+                self.0.remove(&topic.id);
+            }
         }
         if let MetaCommand::CreateTopics(topics) = command {
             for topic in topics {

@@ -95,6 +95,9 @@ impl Elections {
                 now.insert(place, (record.clone(), complete(state, topic.id, number)));
             }
         }
-        self.known = now;
+        // The first leader of an undeleted partition is judged by the state at the deletion.
+        let mut retained = std::mem::replace(&mut self.known, now);
+        retained.retain(|(topic, _), _| state.image().retained_topics.contains_key(topic));
+        self.known.append(&mut retained);
     }
 }

@@ -32,6 +32,12 @@ pub(super) fn balance(control: &mut ControlPlane, now: Duration) {
     complete(handlers(control, now).balance()).expect("this controller leads");
 }
 
+pub(super) fn expire_deleted_topics(control: &mut ControlPlane, now: Duration) {
+    if !control.image().retained_topics.is_empty() {
+        complete(handlers(control, now).expire_deleted_topics()).expect("this controller leads");
+    }
+}
+
 /// Returns whether there were too many.
 pub(super) fn evict_ids(control: &mut ControlPlane, now: Duration) -> bool {
     let handlers = handlers(control, now);

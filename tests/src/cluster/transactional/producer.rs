@@ -425,6 +425,8 @@ impl Instance {
         let age_ms = self.customer.io.now().nanos_since(self.begun) / 1_000_000;
         let may_have_expired =
             age_ms as i64 + 1 + records.clock_spread_ms() >= self.timeout_ms.into();
+        // A coordinator may learn of an undeletion at any later time.
+        let may_be_aborted = !self.work.control.borrow().image().undeletions.is_empty();
         let ends_instance = matches!(
             error,
             ErrorCode::ProducerFenced
@@ -434,7 +436,7 @@ impl Instance {
                 | ErrorCode::TransactionAbortable
         );
         assert!(
-            ends_instance && (may_have_expired || !self.is_sole()),
+            ends_instance && (may_have_expired || may_be_aborted || !self.is_sole()),
             "a healthy producer got {error}: {} as {:?} in transaction {}, {place:?}",
             self.id,
             self.producer,

@@ -269,7 +269,11 @@ async fn consume(work: Rc<Work>, mut customer: Customer) {
         };
         let record = {
             let control = work.control.borrow();
-            control.image().topics[&place.id].partitions[place.partition as usize].clone()
+            // It may be deleted for a while.
+            let Some(topic) = control.image().topics.get(&place.id) else {
+                continue;
+            };
+            topic.partitions[place.partition as usize].clone()
         };
         let broker = record.replicas[customer.draw(record.replicas.len() as u64) as usize];
         match consumer::fetch(&work, &mut customer, broker, &place, from).await {

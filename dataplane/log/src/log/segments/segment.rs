@@ -349,7 +349,7 @@ impl<I: Io> Segment<I> {
 }
 
 /// Removes a file of so many bytes, a long one without keeping other writes waiting for all of it.
-pub(crate) async fn remove_segment_file<I: Io>(io: &I, path: &Path, bytes: u64) -> io::Result<()> {
+pub async fn remove_segment_file<I: Io>(io: &I, path: &Path, bytes: u64) -> io::Result<()> {
     let long = match bytes > FREED_BYTES_AT_ONCE {
         true => io.open(path, OpenMode::Direct).await.ok(),
         false => None,

@@ -194,32 +194,66 @@ pub async fn write_marker<I: Io>(
     if marker.producer.id < 0 || marker.producer.epoch < 0 || marker.number < 0 {
         return Err(ErrorCode::InvalidRequest);
     }
+    let write = |partition: &Partition<I>| append_once(partitions, key, partition, marker);
+    write_and_wait(
+        partitions,
+        || partitions.held_here(key),
+        safety,
+        deadline,
+        write,
+    )
+    .await
+}
+
+/// Writes and flushes markers in their order, on a leader that does not serve clients yet.
+pub async fn write_missed_markers<I: Io>(
+    partitions: &Partitions<I>,
+    key: PartitionKey,
+    partition: &Rc<Partition<I>>,
+    markers: &[Marker],
+    deadline: Instant,
+) -> Result<(), ErrorCode> {
     let write = |partition: &Partition<I>| {
-        let state = partition
-            .log
-            .producer_table()
-            .transaction_of(marker.producer.id);
-        if let Some((number, offset)) = state.as_ref().and_then(last_marker)
-            && !is_after(marker.number, number)
-        {
-            return Ok(Offset(offset.0 + 1).min(partition.log_end()));
+        for marker in markers {
+            append_once(partitions, key, partition, *marker)?;
         }
-        // In a reversed topic, the marker would take an offset of the source.
-        let is_copy = || {
-            partitions
-                .topic_with_id(key.topic)
-                .is_some_and(|it| it.config.origin == Origin::Mirror)
-        };
-        if state.as_ref().is_none_or(|it| it.first_offset.is_none()) && is_copy() {
-            return Ok(partition.log_end());
-        }
-        // The marker's transaction has ended here, and the marker would end the one of a newer epoch.
-        if state.is_some_and(|it| it.first_offset.is_some() && marker.producer.epoch < it.epoch) {
-            return Ok(partition.log_end());
-        }
-        partition.transactions().append_marker(marker)
+        Ok(partition.log_end())
     };
-    write_and_wait(partitions, key, safety, deadline, write).await
+    let find = || Ok(partition.clone());
+    let written = write_and_wait(partitions, find, MarkerSafety::Flushed, deadline, write);
+    written.await.map(drop)
+}
+
+/// Returns the offset before which the log must become safe.
+fn append_once<I: Io>(
+    partitions: &Partitions<I>,
+    key: PartitionKey,
+    partition: &Partition<I>,
+    marker: Marker,
+) -> Result<Offset, Verdict<TailBuffer>> {
+    let state = partition
+        .log
+        .producer_table()
+        .transaction_of(marker.producer.id);
+    if let Some((number, offset)) = state.as_ref().and_then(last_marker)
+        && !is_after(marker.number, number)
+    {
+        return Ok(Offset(offset.0 + 1).min(partition.log_end()));
+    }
+    // In a reversed topic, the marker would take an offset of the source.
+    let is_copy = || {
+        partitions
+            .topic_with_id(key.topic)
+            .is_some_and(|it| it.config.origin == Origin::Mirror)
+    };
+    if state.as_ref().is_none_or(|it| it.first_offset.is_none()) && is_copy() {
+        return Ok(partition.log_end());
+    }
+    // The marker's transaction has ended here, and the marker would end the one of a newer epoch.
+    if state.is_some_and(|it| it.first_offset.is_some() && marker.producer.epoch < it.epoch) {
+        return Ok(partition.log_end());
+    }
+    partition.transactions().append_marker(marker)
 }
 
 /// Aborts the producer's open transaction without its coordinator; with `first_offset`, only the one that starts there.
@@ -245,7 +279,13 @@ pub async fn abort_open<I: Io>(
             // The marker of an earlier attempt may not be visible yet.
             Some(_) | None => Ok(partition.log_end()),
         };
-    let written = write_and_wait(partitions, key, MarkerSafety::Visible, deadline, write);
+    let written = write_and_wait(
+        partitions,
+        || partitions.held_here(key),
+        MarkerSafety::Visible,
+        deadline,
+        write,
+    );
     written.await.map(drop)
 }
 
@@ -289,7 +329,7 @@ impl TransactionTotals {
 /// `write` returns the offset before which the log must become safe. It runs again after a wait for memory, on the state of then.
 async fn write_and_wait<I: Io>(
     partitions: &Partitions<I>,
-    key: PartitionKey,
+    find: impl Fn() -> Result<Rc<Partition<I>>, ErrorCode>,
     safety: MarkerSafety,
     deadline: Instant,
     write: impl Fn(&Partition<I>) -> Result<Offset, Verdict<TailBuffer>>,
@@ -298,7 +338,7 @@ async fn write_and_wait<I: Io>(
         if partitions.cut_gate.is_closed() {
             Box::pin(partitions.cut_gate.pass(&partitions.io)).await;
         }
-        let partition = led_partition(partitions, key)?;
+        let partition = led_partition(partitions, &find)?;
         match write(&partition) {
             Ok(end) => {
                 let position = (end, partition.epoch());
@@ -306,7 +346,7 @@ async fn write_and_wait<I: Io>(
                     .transactions()
                     .wait_until_safe(position, safety, deadline)
                     .await?;
-                return led_partition(partitions, key).map(|_| reached);
+                return led_partition(partitions, &find).map(|_| reached);
             }
             Err(Verdict::Refuse(error)) => return Err(error),
             Err(Verdict::Wait(TailBuffer)) => {
@@ -320,12 +360,12 @@ async fn write_and_wait<I: Io>(
 
 fn led_partition<I: Io>(
     partitions: &Partitions<I>,
-    key: PartitionKey,
+    find: impl Fn() -> Result<Rc<Partition<I>>, ErrorCode>,
 ) -> Result<Rc<Partition<I>>, ErrorCode> {
     if !partitions.lease.holds(partitions.io.now()) {
         return Err(ErrorCode::NotLeaderOrFollower);
     }
-    let partition = partitions.held_here(key)?;
+    let partition = find()?;
     match partition.leads() && !partition.is_being_cut() {
         true => Ok(partition),
         false => Err(ErrorCode::NotLeaderOrFollower),

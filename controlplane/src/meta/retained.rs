@@ -1,0 +1,349 @@
+//! Retains deleted topics, and undeletes them (feature level 12).
+//!
+//! The partitions of an undeleted topic start without a leader, as if all their brokers had been
+//! restarted. The recovery rule then elects a complete replica.
+
+use super::reassignment::Move;
+use super::unpublished::Reserve;
+use super::{Change, balancing, configs, deleted_topics, election, placement};
+use super::{replica_state, storage_health, tiering, topics};
+use control_api::balancing::MoveReason;
+use control_api::ids::{BrokerId, LeaderEpoch, TopicId};
+use control_api::image::{MetadataEvent, MetadataImage, PartitionRecord, TopicRecord};
+use control_api::message::ControlError;
+use control_api::recovery::RecoveryState;
+use control_api::replica_state::ReplicaState;
+use control_api::retained::{Purge, RetainedTopic, Undeletion};
+use control_api::storage_health::LossCause;
+use control_api::tiering::TopicRestore;
+use control_api::transactions::{Marker, PartitionId};
+use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A topic that has missed more markers is given up, because it could not be restored correctly.
+const MARKERS_MAX: usize = 50_000;
+
+/// What only the controllers know of a retained topic. A restore of the controllers loses it, and
+/// the elections then wait for all replicas.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct SavedTopic {
+    partitions: Vec<SavedPartition>,
+    is_manual: bool,
+    /// The brokers that have lost their files since the deletion.
+    emptied: BTreeMap<BrokerId, LossCause>,
+    /// The brokers that may have lost its unflushed records.
+    interrupted: BTreeSet<BrokerId>,
+    marker_count: u64,
+}
+
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct SavedPartition {
+    reserve: Reserve,
+    recovery: RecoveryState,
+    unclean_epoch: Option<LeaderEpoch>,
+    reassignment: Option<Move>,
+    move_reason: Option<MoveReason>,
+    /// Those that coordinators could not write, in their order.
+    markers: Vec<Marker>,
+}
+
+/// Call it just before the topic is deleted.
+pub(super) fn retain(change: &mut Change, topic: &TopicRecord, deleted_ms: i64) {
+    let mut record = topic.clone();
+    let mut saved = SavedTopic {
+        is_manual: change.unpublished.manual_topics.contains(&topic.id),
+        ..SavedTopic::default()
+    };
+    for (number, partition) in (0..).zip(&mut record.partitions) {
+        let one = save_partition(change, (topic.id, number));
+        partition.in_sync.clone_from(&one.reserve.eligible);
+        saved.marker_count += one.markers.len() as u64;
+        saved.partitions.push(one);
+    }
+    change.unpublished.retained.insert(topic.id, saved);
+    let mut mirrored = change.image.mirrors.topics.get(&topic.id).cloned();
+    mirrored.iter_mut().for_each(|it| it.mirror.clear());
+    let retained = RetainedTopic {
+        record,
+        default_min_isr: change.image.default_min_isr(topic.id),
+        mirrored,
+        index: change.at.index,
+        deleted_ms,
+    };
+    change.push(MetadataEvent::RetainedTopicChanged {
+        topic: topic.id,
+        record: Some(retained),
+    });
+    while let Some(oldest) = oldest_beyond_limits(change.image) {
+        forget(change, oldest);
+    }
+}
+
+fn save_partition(change: &Change, key: PartitionId) -> SavedPartition {
+    let partition = change.partition(key).expect("the topic should exist");
+    // An election prefers the holder that comes last.
+    let mut in_sync = partition.record.in_sync;
+    in_sync.sort_by_key(|id| partition.record.leader == Some(*id));
+    let mut eligible = partition.reserve.eligible;
+    eligible.retain(|id| !in_sync.contains(id));
+    eligible.extend(in_sync);
+    let state = change.image.replica_state(key.0, key.1);
+    SavedPartition {
+        reserve: Reserve {
+            eligible,
+            failed: Vec::new(),
+            emptied: partition.reserve.emptied,
+        },
+        recovery: RecoveryState {
+            uninterrupted: Vec::new(),
+            ..partition.recovery
+        },
+        unclean_epoch: partition.integrity.unclean_epoch,
+        reassignment: change.unpublished.moves.get(&key).cloned(),
+        move_reason: change.unpublished.automatic_moves.get(&key).copied(),
+        markers: state.map_or_else(Vec::new, |it| it.missed_markers.clone()),
+    }
+}
+
+fn oldest_beyond_limits(image: &MetadataImage) -> Option<TopicId> {
+    let all = image.retained_topics.iter();
+    deleted_topics::oldest_beyond_limits(
+        all.map(|(id, it)| (*id, it.index, it.record.partitions.len())),
+    )
+}
+
+/// The topic can no longer be undeleted, and the brokers erase its files.
+pub(super) fn forget(change: &mut Change, topic: TopicId) {
+    end_retention(change, topic);
+    if !change.image.topics.contains_key(&topic) && change.image.undeletions.contains_key(&topic) {
+        let record = None;
+        change.push(MetadataEvent::UndeletionChanged { topic, record });
+    }
+}
+
+fn end_retention(change: &mut Change, topic: TopicId) {
+    change.unpublished.retained.remove(&topic);
+    if change.image.retained_topics.contains_key(&topic) {
+        let record = None;
+        change.push(MetadataEvent::RetainedTopicChanged { topic, record });
+    }
+}
+
+pub(super) fn purge(change: &mut Change, purge: &Purge) {
+    let is_seen = |index: u64| index <= purge.index_max;
+    for topic in &purge.topics {
+        if (change.image.retained_topics.get(topic)).is_some_and(|it| is_seen(it.index)) {
+            forget(change, *topic);
+        }
+        let tiers = change.image.deleted_topics.get(topic);
+        if purge.includes_tiers && tiers.is_some_and(|it| is_seen(it.index)) {
+            deleted_topics::set(change, *topic, None);
+        }
+    }
+}
+
+/// The broker has another disk, or an older copy of its own.
+pub(super) fn note_emptied(change: &mut Change, broker: BrokerId, cause: LossCause) {
+    for topic in change.image.retained_topics.keys() {
+        let saved = change.unpublished.retained.get_or_default(*topic);
+        saved.emptied.insert(broker, cause);
+    }
+}
+
+pub(super) fn note_power_loss(change: &mut Change, broker: BrokerId) {
+    let by_default = configs::cache_writes_by_default(change.image);
+    for (topic, retained) in change.image.retained_topics.iter() {
+        if configs::caches_writes(&retained.record, by_default) {
+            let saved = change.unpublished.retained.get_or_default(*topic);
+            saved.interrupted.insert(broker);
+        }
+    }
+}
+
+/// Fails for a live topic, whose leader must get the marker.
+pub(super) fn record_marker(
+    change: &mut Change,
+    (topic, number): PartitionId,
+    marker: Marker,
+) -> Result<(), ControlError> {
+    if change.image.topics.contains_key(&topic) {
+        return Err(ControlError::TopicExists);
+    }
+    let Some(retained) = change.image.retained_topics.get(&topic) else {
+        return Ok(());
+    };
+    let count = retained.record.partitions.len();
+    let saved = change.unpublished.retained.get_or_default(topic);
+    saved.partitions.resize_with(count, SavedPartition::default);
+    let partition = saved.partitions.get_mut(number as usize);
+    if let Some(partition) = partition.filter(|it| !it.markers.contains(&marker)) {
+        partition.markers.push(marker);
+        saved.marker_count += 1;
+    }
+    if saved.marker_count > MARKERS_MAX as u64 {
+        forget(change, topic);
+    }
+    Ok(())
+}
+
+/// The partition's leader has written these missed markers.
+pub(super) fn clear_markers(change: &mut Change, key: PartitionId, written: &[Marker]) {
+    let state = change.image.replica_state(key.0, key.1);
+    let mut missed = state.map_or_else(Vec::new, |it| it.missed_markers.clone());
+    let written = BTreeSet::from_iter(written);
+    missed.retain(|it| !written.contains(it));
+    set_missed_markers(change, key, missed);
+}
+
+fn set_missed_markers(change: &mut Change, (topic, partition): PartitionId, markers: Vec<Marker>) {
+    let known = change.image.replica_state(topic, partition);
+    let known = known.cloned().unwrap_or_default();
+    if known.missed_markers != markers {
+        let state = ReplicaState {
+            missed_markers: markers,
+            ..known
+        };
+        change.push(MetadataEvent::ReplicaStateChanged {
+            topic,
+            partition,
+            state,
+        });
+    }
+}
+
+/// The result of an earlier command with this token, if there was one.
+pub(super) fn repeated(
+    image: &MetadataImage,
+    token: TopicId,
+) -> Option<Result<TopicRecord, ControlError>> {
+    let (topic, _) = image.undeletions.iter().find(|it| it.1.token == token)?;
+    let record = image.topics.get(topic).cloned();
+    Some(record.ok_or(ControlError::UnknownTopic))
+}
+
+pub(super) fn undelete(
+    change: &mut Change,
+    retained: RetainedTopic,
+    wanted: &TopicRestore,
+) -> Result<TopicRecord, ControlError> {
+    let mut record = retained.record;
+    let topic = record.id;
+    topics::check_name(change.image, &wanted.new_name)?;
+    topics::check_capacity(change, record.partitions.len())?;
+    let undeletion = Undeletion {
+        directory_name: change.image.directory_name(topic, &record.name).to_owned(),
+        index: change.at.index,
+        token: wanted.new_id,
+    };
+    change.push(MetadataEvent::UndeletionChanged {
+        topic,
+        record: Some(undeletion),
+    });
+    let mut saved = change.unpublished.retained.take(&topic).unwrap_or_default();
+    end_retention(change, topic);
+    record.name.clone_from(&wanted.new_name);
+    let mut replaced = BTreeSet::new();
+    for (number, partition) in (0..).zip(&mut record.partitions) {
+        if replace_removed_brokers(change, partition) {
+            replaced.insert(number);
+        }
+        partition.leader = None;
+        partition.leader_epoch.0 += 1;
+        partition.partition_epoch.0 += 1;
+        partition.in_sync = match partition.replicas[..] {
+            [sole] => vec![sole],
+            _ => Vec::new(),
+        };
+    }
+    let count = record.partitions.len();
+    change.push(MetadataEvent::TopicCreated(record));
+    if retained.default_min_isr > 1 {
+        let min_isr = retained.default_min_isr;
+        change.push(MetadataEvent::DefaultMinIsrSet { topic, min_isr });
+    }
+    if retained.mirrored.is_some() {
+        let record = retained.mirrored;
+        change.push(MetadataEvent::MirroredTopicChanged { topic, record });
+    }
+    if saved.is_manual {
+        balancing::mark_manual(change, topic);
+    }
+    restore_tiers(change, topic);
+    let mut partitions = std::mem::take(&mut saved.partitions);
+    partitions.resize_with(count, SavedPartition::default);
+    for (number, partition) in (0..).zip(partitions) {
+        let key = (topic, number);
+        if replaced.contains(&number) {
+            restart_empty(change, key);
+        } else {
+            restore_partition(change, key, partition, &saved);
+        }
+    }
+    let record = change.image.topics.get(&topic).cloned();
+    record.ok_or(ControlError::UnknownTopic)
+}
+
+/// Returns whether all its brokers were removed from the cluster, and others take their place.
+fn replace_removed_brokers(change: &Change, partition: &mut PartitionRecord) -> bool {
+    let is_registered = |id: &BrokerId| change.image.brokers.contains_key(id);
+    if partition.replicas.iter().any(is_registered) {
+        return false;
+    }
+    let factor = partition.replicas.len();
+    let factor = i16::try_from(factor.min(change.image.live_brokers().count())).unwrap_or(1);
+    let placed = placement::place(change, 1, factor).ok();
+    let Some(placed) = placed.and_then(|mut it| it.pop()) else {
+        return false;
+    };
+    partition.replicas = placed.replicas;
+    true
+}
+
+fn restart_empty(change: &mut Change, key: PartitionId) {
+    let partition = change.partition(key).expect("the topic should exist");
+    let broker = partition.record.replicas[0];
+    storage_health::record_loss(change, key, broker, LossCause::OtherDisk);
+    election::settle(change, key, partition);
+}
+
+fn restore_tiers(change: &mut Change, topic: TopicId) {
+    let Some(deleted) = change.image.deleted_topics.get(&topic).cloned() else {
+        return;
+    };
+    for (number, (_, remote)) in (0..).zip(deleted.partitions) {
+        tiering::set(change, (topic, number), remote);
+    }
+    deleted_topics::set(change, topic, None);
+}
+
+fn restore_partition(
+    change: &mut Change,
+    key: PartitionId,
+    saved: SavedPartition,
+    topic: &SavedTopic,
+) {
+    if let Some(reassignment) = saved.reassignment {
+        change.unpublished.moves.insert(key, reassignment);
+    }
+    if let Some(reason) = saved.move_reason {
+        change.unpublished.automatic_moves.insert(key, reason);
+    }
+    replica_state::publish(change, key);
+    set_missed_markers(change, key, saved.markers);
+    let mut partition = change.partition(key).expect("the topic should exist");
+    partition.reserve = saved.reserve;
+    partition.recovery = saved.recovery;
+    partition.integrity.unclean_epoch = saved.unclean_epoch;
+    let replicas = partition.record.replicas.clone();
+    for broker in &replicas {
+        if let Some(cause) = topic.emptied.get(broker) {
+            partition = partition.incomplete(*broker, false);
+            if replicas.len() == 1 {
+                storage_health::record_loss(change, key, *broker, *cause);
+            }
+        } else if replicas.len() > 1 && topic.interrupted.contains(broker) {
+            partition = partition.without(*broker);
+        }
+    }
+    election::settle(change, key, partition);
+}

@@ -1,0 +1,144 @@
+//! Refuses what would remove the records of a protected topic, and new topics below the cluster's
+//! minimums.
+
+use config_tables::Configs;
+use config_tables::deletion::{self, DeletionConfig, is_protected, shortened_by};
+use config_tables::topic_config::{MIN_ISR, TopicConfig, broker_configs};
+use control_api::ids::{BrokerId, TopicId};
+use control_api::image::{MetadataImage, TopicRecord};
+use control_api::level::Level;
+use control_api::message::{ConfigOperation, ConfigResource, ControlError, NewTopic};
+use control_api::partitions::new_topic_min_isr;
+use std::collections::BTreeMap;
+
+const CLUSTER_KEYS: [&str; 3] = [
+    deletion::RETENTION_MS,
+    deletion::NEW_TOPIC_MIN_ISR,
+    deletion::NEW_TOPIC_MIN_REPLICAS,
+];
+
+/// `action` completes the sentence "... before you ...".
+pub(crate) fn check_unprotected(
+    image: &MetadataImage,
+    topic: TopicId,
+    action: &str,
+) -> Result<(), ControlError> {
+    let protected = image.topics.get(&topic);
+    let protected = protected.filter(|it| is_protected(&it.configs));
+    protected.map_or(Ok(()), |it| Err(refusal(it, action)))
+}
+
+fn refusal(topic: &TopicRecord, action: &str) -> ControlError {
+    ControlError::PolicyViolation(format!(
+        "Topic {} is protected. Set {}=false in a request of its own before you {action}.",
+        topic.name,
+        deletion::PROTECTION
+    ))
+}
+
+pub(super) fn check_operation(
+    level: Level,
+    resource: &ConfigResource,
+    operation: &ConfigOperation,
+) -> Result<(), ControlError> {
+    let ConfigOperation::Set(name, _) = operation else {
+        return Ok(());
+    };
+    if CLUSTER_KEYS.contains(&name.as_str()) && matches!(resource, ConfigResource::Broker(Some(_)))
+    {
+        let text = format!("{name} cannot be set for a single broker");
+        return Err(ControlError::InvalidConfig(text));
+    }
+    check_level(level, name)
+}
+
+/// A server of an earlier release would ignore these keys. The retention may be set before the
+/// upgrade is finalized, so that no topic is retained unintentionally.
+fn check_level(level: Level, name: &str) -> Result<(), ControlError> {
+    let is_guard = name == deletion::PROTECTION || CLUSTER_KEYS[1..].contains(&name);
+    if is_guard && level < Level::RETAINED_TOPICS {
+        let text = format!("{name} needs feature level {}", Level::RETAINED_TOPICS);
+        return Err(ControlError::InvalidConfig(text));
+    }
+    Ok(())
+}
+
+/// Checks the configs that a resource is to have, for each broker that has defaults of its own.
+pub(super) fn check_change(
+    image: &MetadataImage,
+    resource: &ConfigResource,
+    wanted: &Configs,
+) -> Result<(), ControlError> {
+    let before = &image.broker_configs;
+    let is_guarded = |topic: &&TopicRecord| is_protected(&topic.configs);
+    match resource {
+        ConfigResource::Topic(id) => {
+            let topic = image.topics.get(id).filter(is_guarded);
+            topic.map_or(Ok(()), |it| check_topic(it, wanted, before, before))
+        }
+        ConfigResource::Broker(broker) => {
+            let mut after = before.clone();
+            after.insert(*broker, wanted.clone());
+            let mut topics = image.topics.values().filter(is_guarded);
+            topics.try_for_each(|it| check_topic(it, &it.configs, before, &after))
+        }
+        ConfigResource::Group(_) => Ok(()),
+    }
+}
+
+fn check_topic(
+    topic: &TopicRecord,
+    wanted: &Configs,
+    defaults_before: &BTreeMap<Option<BrokerId>, Configs>,
+    defaults_after: &BTreeMap<Option<BrokerId>, Configs>,
+) -> Result<(), ControlError> {
+    for broker in defaults_after.keys().chain([&None]) {
+        let resolve = |configs: &Configs, defaults: &BTreeMap<_, Configs>| {
+            let defaults = broker_configs(defaults.get(broker), defaults.get(&None));
+            TopicConfig::resolve(configs, &defaults)
+        };
+        let before = resolve(&topic.configs, defaults_before);
+        if let Some(key) = shortened_by(&before, &resolve(wanted, defaults_after)) {
+            let action = format!("make it keep fewer records by its {key}");
+            return Err(refusal(topic, &action));
+        }
+    }
+    Ok(())
+}
+
+/// Call it once the replication factor is settled.
+pub(super) fn check_new_topic(image: &MetadataImage, new: &NewTopic) -> Result<(), ControlError> {
+    (new.configs.keys()).try_for_each(|name| check_level(image.feature_level, name))?;
+    let defaults = broker_configs(None, image.broker_configs.get(&None));
+    let config = DeletionConfig::resolve(Some(&defaults));
+    let assigned = new.assignment.iter().map(Vec::len).min();
+    // The controllers refuse a factor below 1 with Kafka's error.
+    let Some(replicas @ 1..) = assigned.or(usize::try_from(new.replication_factor).ok()) else {
+        return Ok(());
+    };
+    let min_isr = if new.configs.contains_key(MIN_ISR) || defaults.contains_key(MIN_ISR) {
+        TopicConfig::resolve(&new.configs, &defaults).min_insync_replicas
+    } else {
+        new_topic_min_isr(image.feature_level, replicas)
+    };
+    let check = |what: &str, value: i64, key: &str, minimum: i64| {
+        if value >= minimum {
+            return Ok(());
+        }
+        let text = format!("The topic's {what} is {value}, but the cluster has {key}={minimum}.");
+        Err(ControlError::PolicyViolation(text))
+    };
+    check(
+        "replication factor",
+        replicas as i64,
+        deletion::NEW_TOPIC_MIN_REPLICAS,
+        config.new_topic_min_replicas,
+    )?;
+    // A partition never waits for more replicas than it has.
+    check(
+        "effective min.insync.replicas",
+        i64::from(min_isr).min(replicas as i64),
+        deletion::NEW_TOPIC_MIN_ISR,
+        config.new_topic_min_isr,
+    )
+}

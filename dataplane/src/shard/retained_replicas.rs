@@ -1,0 +1,87 @@
+//! The closed replicas of deleted topics that are on this broker's disk. All shards share the list.
+
+use crate::partition::placement::routes::{PartitionKey, ShardId};
+use control_api::ids::TopicId;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+#[derive(Default)]
+pub(crate) struct RetainedReplicas(Mutex<BTreeMap<TopicId, RetainedFiles>>);
+
+struct RetainedFiles {
+    /// That of the topic.
+    directory: PathBuf,
+    replicas: BTreeMap<i32, Replica>,
+    bytes: u64,
+}
+
+struct Replica {
+    /// Only this shard touches the files.
+    shard: ShardId,
+    bytes: u64,
+}
+
+impl RetainedReplicas {
+    /// Adds a replica, or corrects its size. `directory` is that of the partition.
+    pub(super) fn insert(&self, key: PartitionKey, directory: &Path, shard: ShardId, bytes: u64) {
+        let mut topics = self.lock();
+        let files = topics.entry(key.topic).or_insert_with(|| RetainedFiles {
+            directory: directory.with_file_name(""),
+            replicas: BTreeMap::new(),
+            bytes: 0,
+        });
+        let replica = Replica { shard, bytes };
+        let replaced = files.replicas.insert(key.partition, replica);
+        files.bytes += bytes;
+        files.bytes -= replaced.map_or(0, |it| it.bytes);
+    }
+
+    pub(super) fn remove(&self, key: PartitionKey) {
+        let mut topics = self.lock();
+        let Some(files) = topics.get_mut(&key.topic) else {
+            return;
+        };
+        let removed = files.replicas.remove(&key.partition);
+        files.bytes -= removed.map_or(0, |it| it.bytes);
+        if files.replicas.is_empty() {
+            topics.remove(&key.topic);
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.lock().is_empty()
+    }
+
+    pub(crate) fn bytes_by_topic(&self) -> BTreeMap<TopicId, u64> {
+        self.lock().iter().map(|(id, it)| (*id, it.bytes)).collect()
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.lock().values().map(|it| it.bytes).sum()
+    }
+
+    pub(crate) fn partitions(&self, topic: TopicId) -> Vec<i32> {
+        let topics = self.lock();
+        let files = topics.get(&topic).into_iter();
+        files.flat_map(|it| it.replicas.keys().copied()).collect()
+    }
+
+    /// A shard's first replica of the topic from this partition on, and its directory.
+    pub(super) fn next_of(
+        &self,
+        shard: ShardId,
+        from: PartitionKey,
+    ) -> Option<(PartitionKey, PathBuf)> {
+        let topics = self.lock();
+        let files = topics.get(&from.topic)?;
+        let mut replicas = files.replicas.range(from.partition..);
+        let (&partition, _) = replicas.find(|(_, it)| it.shard == shard)?;
+        let directory = files.directory.join(partition.to_string());
+        Some((PartitionKey { partition, ..from }, directory))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<TopicId, RetainedFiles>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

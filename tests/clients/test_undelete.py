@@ -1,0 +1,207 @@
+"""Deleted topics stay for a day: `topic undelete`, `list --deleted`, `delete --purge`, and the guards."""
+
+import os
+from datetime import datetime, timedelta
+from glob import glob
+
+import pytest
+from confluent_kafka import KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
+
+from cluster import running_cluster, wait_until
+from millrace_command import SECONDS_MAX, error, output, result, run
+
+RECORDS = b"".join(b"key-%d\tvalue-%d\n" % (number, number) for number in range(500))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def cluster():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("MILLRACE_SHARDS", "2")
+        with running_cluster(controllers=1, brokers=3) as started:
+            patch.setenv("MILLRACE_BOOTSTRAP", started.all_brokers)
+            yield started
+
+
+@pytest.fixture
+def admin(cluster):
+    return AdminClient({"bootstrap.servers": cluster.all_brokers})
+
+
+def fill(topic, *options):
+    output("topic", "create", topic, "-p", 4, *options)
+    output("topic", "produce", topic, "-K", "\\t", stdin=RECORDS)
+    return read(topic)
+
+
+def read(topic, *options):
+    return sorted(output("topic", "consume", topic, "--until-end", "-f", "%p %o %k %s\\n", *options).splitlines())
+
+
+def deleted(topic):
+    return [row for row in result("topic", "list", "--deleted") if row["topic"] == topic]
+
+
+def files(cluster, topic):
+    return glob(f"broker-*/*/{topic}-{'?' * 32}", root_dir=cluster.data)
+
+
+def open_files(cluster, topic):
+    paths = (os.path.realpath(link) for number in (1, 2, 3) for link in glob(f"/proc/{cluster.pid('broker', number)}/fd/*"))
+    return [path for path in paths if f"/{topic}-" in path]
+
+
+def refusal(future):
+    with pytest.raises(KafkaException) as raised:
+        future.result()
+    assert raised.value.args[0].code() == KafkaError.POLICY_VIOLATION
+    return raised.value.args[0].str()
+
+
+def set_config(admin, resource_type, name, key, value):
+    entry = ConfigEntry(key, value, incremental_operation=AlterConfigOpType.SET)
+    resource = ConfigResource(resource_type, name, incremental_configs=[entry])
+    return admin.incremental_alter_configs([resource])[resource]
+
+
+def test_a_topic_that_any_client_deleted_comes_back_with_records_configs_and_offsets(cluster, admin, topic):
+    records = fill(topic, "-c", "retention.ms=9d")
+    consumed = output("topic", "consume", topic, "--group", topic, "--count", 200).splitlines()
+    configs = result("topic", "describe", topic)["configs"]
+    assert open_files(cluster, topic)
+    admin.delete_topics([topic])[topic].result()
+
+    wait_until(lambda: not open_files(cluster, topic), "the files to be closed")
+    (row,) = deleted(topic)
+    assert (row["partitions"], row["complete"]) == (4, 4)
+    assert row["bytes"] > 3 * len(RECORDS)
+    assert datetime.fromisoformat(row["expires"]) - datetime.fromisoformat(row["deleted"]) == timedelta(days=1)
+    for number in (1, 2, 3):
+        cluster.restart("broker", number)
+
+    assert result("topic", "undelete", topic) == [{"topic": topic, "status": "undeleted"}]
+    assert read(topic) == records
+    assert result("topic", "describe", topic)["configs"] == configs
+    consumed += output("topic", "consume", topic, "--group", topic, "--until-end").splitlines()
+    assert len(consumed) == len(set(consumed)) == 500
+    assert deleted(topic) == []
+    output("topic", "produce", topic, stdin=b"more\n")
+    assert len(read(topic)) == 501
+
+
+def test_a_name_is_free_at_once_and_its_topics_come_back_under_other_names(cluster, topic):
+    first = fill(topic)
+    output("topic", "delete", topic)
+    output("topic", "create", topic)
+    output("topic", "produce", topic, stdin=b"second\n")
+    second = read(topic)
+    output("topic", "delete", topic)
+    output("topic", "create", topic)
+    assert "choose another name with --as" in error("topic", "undelete", topic)
+
+    output("topic", "undelete", deleted(topic)[0]["id"], "--as", f"first-{topic}")
+    output("topic", "undelete", topic, "--as", f"second-{topic}")
+    assert "it was not deleted" in error("topic", "undelete", topic, "--as", "third")
+    for number in (1, 2, 3):
+        cluster.restart("broker", number)
+    assert [read(f"first-{topic}"), read(f"second-{topic}"), read(topic)] == [first, second, []]
+    output("topic", "delete", "--purge", "--yes", topic, f"first-{topic}", f"second-{topic}")
+    assert files(cluster, topic) == []
+
+
+def test_a_transaction_that_commits_meanwhile_is_kept_and_an_open_one_is_aborted(cluster, topic):
+    output("topic", "create", topic)
+    producers = {}
+    for name in ("committed", "open"):
+        settings = {"bootstrap.servers": cluster.all_brokers, "transactional.id": f"{topic}-{name}", "transaction.timeout.ms": 600_000}
+        producer = producers[name] = Producer(settings)
+        producer.init_transactions(SECONDS_MAX)
+        producer.begin_transaction()
+        producer.produce(topic, name)
+        assert producer.flush(SECONDS_MAX) == 0
+    output("topic", "produce", topic, stdin=b"plain\n")
+    output("topic", "delete", topic)
+    producers["committed"].commit_transaction(SECONDS_MAX)
+    output("topic", "undelete", topic)
+    assert output("topic", "consume", topic, "--count", 2) == b"committed\nplain\n"
+    with pytest.raises(KafkaException):
+        producers["open"].commit_transaction(SECONDS_MAX)
+
+
+def test_a_topic_comes_back_after_a_broker_was_replaced(cluster, topic):
+    records = fill(topic)
+    output("topic", "delete", topic)
+    cluster.kill("broker", 2)
+    (cluster.data / "broker-2").rename(cluster.data / "replaced")
+    cluster.start("broker", 2)
+    output("topic", "undelete", topic)
+    assert read(topic) == records
+    wait_until(lambda: all(len(row["isr"]) == 3 for row in result("topic", "describe", topic)["partitions"]), "full ISRs")
+
+
+def test_a_topic_is_not_undeleted_by_accident_while_its_only_replica_is_down(cluster, topic):
+    records = fill(topic, "-r", 1)
+    output("topic", "delete", topic)
+    cluster.kill("broker", 3)
+    wait_until(lambda: run("topic", "list", "--deleted").returncode == 0, "the broker to be fenced")
+    assert "no running broker has all records of" in error("topic", "undelete", topic)
+    cluster.start("broker", 3)
+    output("topic", "undelete", topic)
+    assert read(topic) == records
+
+
+def test_purging_erases_a_deleted_topic_also_on_a_broker_that_was_down(cluster, topic):
+    fill(topic)
+    output("topic", "delete", topic)
+    assert "add --yes" in error("topic", "delete", "--purge", topic)
+    wait_until(lambda: len(files(cluster, topic)) == 3 and not open_files(cluster, topic), "the files to be closed")
+    cluster.kill("broker", 1)
+    wait_until(lambda: run("topic", "list", "--deleted").returncode == 0, "the broker to be fenced")
+    assert result("topic", "delete", "--purge", "--yes", topic) == [{"topic": topic, "status": "purged"}]
+    assert [path.split("/")[0] for path in files(cluster, topic)] == ["broker-1"]
+    assert "it was not deleted" in error("topic", "undelete", topic)
+    assert "not among the deleted topics" in error("topic", "delete", "--purge", "--yes", topic)
+    cluster.start("broker", 1)
+    wait_until(lambda: not files(cluster, topic), "the files to go")
+
+
+def test_a_topic_is_erased_when_its_retention_ends(cluster, topic):
+    fill(topic)
+    output("topic", "delete", topic)
+    wait_until(lambda: cluster.metric("millrace_deleted_topic_bytes") > 0, "the metric")
+    output("cluster", "config", "--set", "deleted.topic.retention.ms=1s")
+    try:
+        wait_until(lambda: not files(cluster, topic), "the files to go")
+        assert deleted(topic) == []
+        wait_until(lambda: cluster.metric("millrace_deleted_topic_bytes") == 0, "the metric")
+    finally:
+        output("cluster", "config", "--unset", "deleted.topic.retention.ms")
+
+
+def test_a_protected_topic_refuses_deletion_trimming_and_shorter_retention(admin, topic):
+    records = fill(topic, "-c", "deletion.protection=true")
+    refusal(admin.delete_topics([topic])[topic])
+    assert "is protected" in error("topic", "delete", "--purge", "--yes", topic)
+    refusal(*admin.delete_records([TopicPartition(topic, 0, 1)]).values())
+    assert "deletion.protection" in error("topic", "trim", topic, "--all", "--yes")
+    for key, value in [("retention.ms", "3600000"), ("retention.bytes", "1000000"), ("cleanup.policy", "compact")]:
+        assert key in refusal(set_config(admin, "topic", topic, key, value))
+    assert "is protected" in error("cluster", "config", "--set", "log.retention.ms=1h", "--yes")
+    both = ["--unset", "deletion.protection", "--set", "retention.ms=1h", "--yes"]
+    assert "is protected" in error("topic", "alter", topic, *both)
+    set_config(admin, "topic", topic, "retention.ms", "-1").result()
+    assert read(topic) == records
+    set_config(admin, "topic", topic, "deletion.protection", "false").result()
+    admin.delete_topics([topic])[topic].result()
+
+
+def test_a_new_topic_below_the_minimums_of_the_cluster_is_refused(admin, topic):
+    keys = ["new.topic.min.replication.factor", "new.topic.min.insync.replicas"]
+    output("cluster", "config", "--set", f"{keys[0]}=3", "--set", f"{keys[1]}=2")
+    try:
+        assert keys[0] in refusal(admin.create_topics([NewTopic(topic, 1, 2)])[topic])
+        assert keys[0] in refusal(admin.create_topics([NewTopic(topic, 1, replica_assignment=[[1]])])[topic])
+        assert keys[1] in refusal(admin.create_topics([NewTopic(topic, 1, 3, config={"min.insync.replicas": "1"})])[topic])
+        output("topic", "create", topic)
+    finally:
+        output("cluster", "config", "--unset", keys[0], "--unset", keys[1])
