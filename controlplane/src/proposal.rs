@@ -55,8 +55,11 @@ pub fn config_changes(
 ) -> (Vec<ConfigChange>, BTreeMap<String, String>, Refused) {
     let mut list_defaults = BTreeMap::new();
     let mut budget = ConfigBudget::new(image);
-    let (changes, refused) = sort(changes.into_iter().map(|change| {
+    // Two changes of one request could shorten a protected topic's retention together.
+    let mut changed_image = image.clone();
+    let (changes, refused) = sort(changes.into_iter().map(|mut change| {
         let current = find_configs(image, &change.resource)?;
+        protection::keep_in_replacement(&current, &mut change);
         let table = Table::of(&change.resource);
         for operation in &change.operations {
             check_cordon(&change.resource, operation)?;
@@ -70,12 +73,12 @@ pub fn config_changes(
         }
         connection_limits::check_change(image, &current, &change)?;
         let wanted = configs_after(&current, &change, &list_defaults);
-        protection::check_change(image, &change.resource, &wanted)?;
-        tiering::check_change(image, &current, &change.resource, wanted)?;
+        protection::check_change(&changed_image, &change.resource, &wanted)?;
+        tiering::check_change(image, &current, &change.resource, wanted.clone())?;
         let restore = tiering::kept_restore(image.feature_level, &current, &change)?;
         compaction::check_changed_lags(current, &change)?;
-        let mut change = change;
         change.operations.extend(restore);
+        protection::note_change(&mut changed_image, &change.resource, wanted);
         Ok(change)
     }));
     (changes, list_defaults, refused)

@@ -335,6 +335,7 @@ def test_a_long_input_is_stored_once_and_in_order_although_a_leader_is_killed(cl
     stored = output("topic", "consume", topic, "--until-end", "-f", "%k %s\\n").splitlines()
     by_key = sorted(stored, key=lambda line: int(line.split()[0]))
     assert by_key == [b"%d %s" % (key, value) for key in range(50) for value in values[key::50]]
+    wait_until(lambda: run("cluster", "status").returncode == 0, "the killed broker to catch up")
 
 
 def test_producer_and_consumer_follow_a_new_leader_and_status_reports_the_failure(cluster, topic):

@@ -68,6 +68,9 @@ def test_every_subcommand_prints_json(tmp_path, monkeypatch):
             command, _, arguments = line.partition(":")
             parse(command, *shlex.split(arguments.format(offsets=tmp_path / "offsets", scratch=tmp_path)), *here)
 
+        output("topic", "delete", "returns", *here)
+        parse("topic undelete", "returns", *here)
+
         output("mirror", "create", "copy", "--source", first.bootstrap, *there)
         parse("mirror alter", "copy", "--topic", "orders|returns", *there)
         wait_until(lambda: b"returns" in output("topic", "list", *there), "the copies", every=0.3)

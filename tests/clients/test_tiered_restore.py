@@ -256,6 +256,7 @@ def test_a_deleted_topic_is_restored_with_its_uploaded_records(site):
     cluster.create_topic("events", 2)
     cluster.produce("events", range(120), partitions=2)
     cluster.wait_for_snapshot(200 * len(PADDING))
+    output("cluster", "config", "--set", "deleted.topic.retention.ms=0", "-b", cluster.bootstrap)
     output("topic", "delete", "events", "-b", cluster.bootstrap)
     cluster.create_topic("events", 1, configs=[])
     cluster.stop()
@@ -269,3 +270,16 @@ def test_a_deleted_topic_is_restored_with_its_uploaded_records(site):
     assert all(len(it) >= 100 and it == list(range(len(it))) for it in found)
     assert cluster.produce("before", [0]) == [len(found[0])]
     assert "777777" in output("topic", "describe", "before", "-b", cluster.bootstrap).decode()
+
+
+def test_a_retained_topic_comes_back_with_both_tiers(site):
+    cluster = site("cluster", 9092)
+    cluster.start()
+    cluster.create_topic("events", 1)
+    cluster.produce("events", range(120))
+    cluster.wait_for_snapshot(100 * len(PADDING))
+    output("topic", "delete", "events", "-b", cluster.bootstrap)
+    cluster.stop()
+    cluster.start()
+    assert "and its groups' offsets" in cluster.administer("restore-topic", "events", "--as", "before")
+    assert keys(cluster, "before") == [list(range(120))]

@@ -133,7 +133,7 @@ def test_three_brokers_take_five_times_their_disks_under_kills_and_an_outage(clu
     assert cluster.total("millrace_tiered_gaps_total") == 0
 
     assert store.objects()
-    output("topic", "delete", TOPIC, "-b", cluster.bootstrap)
+    output("topic", "delete", "--purge", "--yes", TOPIC, "-b", cluster.bootstrap)
     wait_until(lambda: not store.objects(), "the objects of the deleted topic to go", 120, 0.5)
     assert not any(secret in cluster.log("broker", number) for number in (1, 2, 3) for secret in (seaweedfs.KEY_ID, seaweedfs.SECRET))
 

@@ -128,7 +128,7 @@ def test_retries_hide_503_and_500_on_two_of_three_attempts(cluster, proxy):
     cluster.start()
     cluster.wait_for_uploads()
     cluster.assert_all_records_are_read()
-    output("topic", "delete", TOPIC, "-b", cluster.bootstrap)
+    output("topic", "delete", "--purge", "--yes", TOPIC, "-b", cluster.bootstrap)
     wait_until(lambda: not cluster.keys(cluster.partition_directory()), "the objects of the deleted topic to go", every=0.25)
 
     for operation in ("put", "get", "list", "delete"):

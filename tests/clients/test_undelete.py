@@ -11,6 +11,8 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 from cluster import running_cluster, wait_until
 from millrace_command import SECONDS_MAX, error, output, result, run
 
+# A producer would create its deleted topic again.
+NO_CREATION = {"allow.auto.create.topics": False}
 RECORDS = b"".join(b"key-%d\tvalue-%d\n" % (number, number) for number in range(500))
 
 
@@ -23,9 +25,12 @@ def cluster():
             yield started
 
 
-@pytest.fixture
+@pytest.fixture(autouse=True)
 def admin(cluster):
-    return AdminClient({"bootstrap.servers": cluster.all_brokers})
+    """The tests count on three replicas, which a topic gets only while no broker is fenced."""
+    client = AdminClient({"bootstrap.servers": cluster.all_brokers})
+    wait_until(lambda: len(client.list_topics(timeout=SECONDS_MAX).brokers) == 3, "all brokers")
+    return client
 
 
 def fill(topic, *options):
@@ -72,9 +77,8 @@ def test_a_topic_that_any_client_deleted_comes_back_with_records_configs_and_off
     admin.delete_topics([topic])[topic].result()
 
     wait_until(lambda: not open_files(cluster, topic), "the files to be closed")
-    (row,) = deleted(topic)
+    (row,) = wait_until(lambda: [it for it in deleted(topic) if it["bytes"] > 3 * len(RECORDS)], "the sizes of all replicas")
     assert (row["partitions"], row["complete"]) == (4, 4)
-    assert row["bytes"] > 3 * len(RECORDS)
     assert datetime.fromisoformat(row["expires"]) - datetime.fromisoformat(row["deleted"]) == timedelta(days=1)
     for number in (1, 2, 3):
         cluster.restart("broker", number)
@@ -84,7 +88,7 @@ def test_a_topic_that_any_client_deleted_comes_back_with_records_configs_and_off
     assert result("topic", "describe", topic)["configs"] == configs
     consumed += output("topic", "consume", topic, "--group", topic, "--until-end").splitlines()
     assert len(consumed) == len(set(consumed)) == 500
-    assert deleted(topic) == []
+    wait_until(lambda: not deleted(topic), "every broker to know that it is back")
     output("topic", "produce", topic, stdin=b"more\n")
     assert len(read(topic)) == 501
 
@@ -97,9 +101,11 @@ def test_a_name_is_free_at_once_and_its_topics_come_back_under_other_names(clust
     second = read(topic)
     output("topic", "delete", topic)
     output("topic", "create", topic)
-    assert "choose another name with --as" in error("topic", "undelete", topic)
+    assert "choose one by its id" in error("topic", "undelete", topic, "--as", "either")
+    assert "deleted topics have the same name" in error("topic", "delete", "--purge", "--yes", topic)
 
     output("topic", "undelete", deleted(topic)[0]["id"], "--as", f"first-{topic}")
+    assert "choose another name with --as" in error("topic", "undelete", topic)
     output("topic", "undelete", topic, "--as", f"second-{topic}")
     assert "it was not deleted" in error("topic", "undelete", topic, "--as", "third")
     for number in (1, 2, 3):
@@ -114,7 +120,7 @@ def test_a_transaction_that_commits_meanwhile_is_kept_and_an_open_one_is_aborted
     producers = {}
     for name in ("committed", "open"):
         settings = {"bootstrap.servers": cluster.all_brokers, "transactional.id": f"{topic}-{name}", "transaction.timeout.ms": 600_000}
-        producer = producers[name] = Producer(settings)
+        producer = producers[name] = Producer(settings | NO_CREATION)
         producer.init_transactions(SECONDS_MAX)
         producer.begin_transaction()
         producer.produce(topic, name)
@@ -172,7 +178,7 @@ def test_a_topic_is_erased_when_its_retention_ends(cluster, topic):
     output("cluster", "config", "--set", "deleted.topic.retention.ms=1s")
     try:
         wait_until(lambda: not files(cluster, topic), "the files to go")
-        assert deleted(topic) == []
+        wait_until(lambda: not deleted(topic), "every broker to forget it")
         wait_until(lambda: cluster.metric("millrace_deleted_topic_bytes") == 0, "the metric")
     finally:
         output("cluster", "config", "--unset", "deleted.topic.retention.ms")
@@ -190,9 +196,44 @@ def test_a_protected_topic_refuses_deletion_trimming_and_shorter_retention(admin
     both = ["--unset", "deletion.protection", "--set", "retention.ms=1h", "--yes"]
     assert "is protected" in error("topic", "alter", topic, *both)
     set_config(admin, "topic", topic, "retention.ms", "-1").result()
+    replacement = ConfigResource("topic", topic, set_config={"retention.ms": "604800000", "max.message.bytes": "1000"})
+    refusal(admin.alter_configs([replacement])[replacement])
+    replacement.set_config("retention.ms", "-1")
+    admin.alter_configs([replacement])[replacement].result()
+    assert "is protected" in error("topic", "delete", topic)
     assert read(topic) == records
     set_config(admin, "topic", topic, "deletion.protection", "false").result()
     admin.delete_topics([topic])[topic].result()
+
+
+def test_two_changes_of_one_request_do_not_shorten_a_protected_topic_together(admin, topic):
+    output("topic", "create", topic, "-c", "deletion.protection=true", "-c", "retention.ms=7d")
+    unset = ConfigEntry("retention.ms", None, incremental_operation=AlterConfigOpType.DELETE)
+    lower = ConfigEntry("log.retention.ms", "3600000", incremental_operation=AlterConfigOpType.SET)
+    resources = [ConfigResource("topic", topic, incremental_configs=[unset]), ConfigResource("broker", "1", incremental_configs=[lower])]
+    outcomes = admin.incremental_alter_configs(resources)
+    outcomes[resources[0]].result()
+    assert "is protected" in refusal(outcomes[resources[1]])
+    output("topic", "alter", topic, "--unset", "deletion.protection")
+
+
+def test_a_commit_that_a_deleted_topic_has_missed_survives_a_restore_of_the_controllers():
+    with running_cluster(controllers=1) as own:
+        at = ["--profile", own.data / "profile.toml"]
+        output("topic", "create", "orders", *at)
+        producer = Producer({"bootstrap.servers": own.bootstrap, "transactional.id": "shop"} | NO_CREATION)
+        producer.init_transactions(SECONDS_MAX)
+        producer.begin_transaction()
+        producer.produce("orders", "paid")
+        assert producer.flush(SECONDS_MAX) == 0
+        output("topic", "delete", "orders", *at)
+        producer.commit_transaction(SECONDS_MAX)
+        wait_until(lambda: b"CompleteCommit" in output("transaction", "describe", "shop", *at), "the controller to have the marker")
+        own.stop()
+        output("restore", "--data", own.data / "controller-1", "--metadata", own.data / "broker-1/metadata.image", "--yes")
+        own.run()
+        output("topic", "undelete", "orders", *at)
+        assert output("topic", "consume", "orders", "--until-end", *at) == b"paid\n"
 
 
 def test_a_new_topic_below_the_minimums_of_the_cluster_is_refused(admin, topic):
@@ -205,3 +246,26 @@ def test_a_new_topic_below_the_minimums_of_the_cluster_is_refused(admin, topic):
         output("topic", "create", topic)
     finally:
         output("cluster", "config", "--unset", keys[0], "--unset", keys[1])
+
+
+def test_other_brokers_take_the_place_of_those_that_were_removed_meanwhile():
+    with running_cluster(controllers=1, brokers=4) as own:
+        at = ["--profile", own.data / "profile.toml"]
+        admin = AdminClient({"bootstrap.servers": own.bootstrap})
+        assignments = {"kept": [[3, 1]], "lost": [[3, 4]]}
+        for name, assignment in assignments.items():
+            admin.create_topics([NewTopic(name, 1, replica_assignment=assignment)])[name].result()
+            output("topic", "produce", name, *at, stdin=RECORDS)
+        output("topic", "delete", *assignments, *at)
+        for number in (3, 4):
+            own.kill("broker", number)
+            wait_until(lambda number=number: run("brokers", "remove", number, "--yes", *at).returncode == 0, "the removal")
+
+        output("topic", "undelete", "kept", *at)
+        assert output("topic", "consume", "kept", "--until-end", *at) == RECORDS
+        assert "add --yes" in error("topic", "undelete", "lost", *at)
+        output("topic", "undelete", "lost", "--yes", *at)
+        for name in assignments:
+            wait_until(lambda name=name: sorted(result("topic", "describe", name, *at)["partitions"][0]["isr"]) == [1, 2], "a full ISR")
+        losses = run("losses", *at).stdout
+        assert b"lost" in losses and b"kept" not in losses

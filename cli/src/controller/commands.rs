@@ -43,7 +43,7 @@ pub(crate) enum Command {
     Backup(BackupArgs),
     /// Update a stopped controller with the brokers' newer metadata, or restore it from the object store
     Restore(Confirmed<RestoreArgs>),
-    /// Bring back a deleted tiered topic, or load the records that a topic has lost from the backup
+    /// Bring back a deleted topic, or load the records that a topic has lost from the backup
     RestoreTopic(RestoreTopicArgs),
     /// Delete a paused continuous backup from the object store
     DeleteBackup(Confirmed<DeleteBackupArgs>),

@@ -9,6 +9,7 @@ use control_api::ids::TopicId;
 use controlplane::operator::{Table, format_time};
 use kafka_client::clock::now;
 use kafka_client::deleted_topics::DeletedTopic;
+use kafka_client::metadata::Partition;
 use kafka_client::offsets::LATEST;
 use kafka_client::{Client, retry};
 use serde_json::json;
@@ -18,12 +19,13 @@ use std::time::Duration;
 const POLL: Duration = Duration::from_millis(50);
 /// Brokers learn of a deletion at slightly different times.
 const LISTING_WAIT: Duration = Duration::from_secs(2);
+const FOLLOWER_WAIT: Duration = Duration::from_secs(5);
 /// For leaders to be elected, or files to be erased.
 const RESULT_WAIT: Duration = Duration::from_secs(60);
 
 #[derive(Args)]
 pub(super) struct Undelete {
-    /// The deleted topic's name or id. Of several with the same name, the last one comes back
+    /// The deleted topic's name, or its id if several have that name
     topic: String,
     /// The name that it gets [default: the one that it had]
     #[arg(long = "as", value_name = "NAME")]
@@ -112,7 +114,7 @@ pub(super) async fn undelete(
     let metadata = client.metadata(Some(&[name])).await?;
     ensure!(
         !metadata.topics.contains_key(name),
-        "{}: topic {name} exists; choose another name with --as",
+        "{}: topic {name} exists, which a client may have created again; delete it, or choose another name with --as",
         failed()
     );
     if let Some(effect) = describe_loss(&listed) {
@@ -121,6 +123,7 @@ pub(super) async fn undelete(
     let undeleted = client.undelete_topic(&listed.address, &topic.id, name);
     undeleted.await.with_context(failed)?;
     wait_until_served(client, name, topic.partitions).await?;
+    wait_for_followers(client, name).await?;
     let mut table = Table::new(&["topic", "status"]);
     table.row([json!(name), json!("undeleted")]);
     format.table(&table)
@@ -129,8 +132,15 @@ pub(super) async fn undelete(
 async fn find(client: &mut Client, name_or_id: &str) -> Result<Listed> {
     let deadline = now() + LISTING_WAIT;
     loop {
-        let mut all = read_all(client).await?.into_iter();
-        let found = all.rfind(|it| it.is_named(name_or_id));
+        let mut named = read_all(client).await?;
+        named.retain(|it| it.is_named(name_or_id));
+        // The last one may be what a running producer has created after the deletion.
+        ensure!(
+            named.len() < 2,
+            "several deleted topics have this name; choose one by its id: {}",
+            summarize(&named)
+        );
+        let found = named.pop();
         if now() >= deadline || (found.as_ref()).is_some_and(|it| it.incomplete_partitions() == 0) {
             return found.context(
                 "it was not deleted, or its retention has ended; see `millrace topic list --deleted`",
@@ -138,6 +148,14 @@ async fn find(client: &mut Client, name_or_id: &str) -> Result<Listed> {
         }
         monoio::time::sleep(POLL).await;
     }
+}
+
+fn summarize(topics: &[Listed]) -> String {
+    let summaries = topics.iter().map(|it| {
+        let partitions = counted(it.topic.partitions as u64, "partition");
+        format!("{} ({partitions}, {} bytes)", it.topic.id, it.bytes)
+    });
+    Vec::from_iter(summaries).join(", ")
 }
 
 fn describe_loss(listed: &Listed) -> Option<String> {
@@ -181,12 +199,34 @@ async fn wait_until_served(client: &mut Client, name: &str, count: usize) -> Res
     }
 }
 
+/// Writes need them, and they join the ISR within moments, unless they have lost their records.
+async fn wait_for_followers(client: &mut Client, name: &str) -> Result<()> {
+    let deadline = now() + FOLLOWER_WAIT;
+    while now() < deadline {
+        let metadata = client.metadata(Some(&[name])).await?;
+        let is_awaited = |partition: &Partition| {
+            let mut replicas = partition.replicas.iter();
+            replicas.any(|id| metadata.brokers.contains_key(id) && !partition.isr.contains(id))
+        };
+        if !(metadata.topics.values()).any(|partitions| partitions.values().any(is_awaited)) {
+            break;
+        }
+        monoio::time::sleep(POLL).await;
+    }
+    Ok(())
+}
+
 /// Deletes and erases the live topic of this name. Without one, it erases the deleted ones.
 pub(super) async fn purge(client: &mut Client, name: &str) -> Result<()> {
     let metadata = client.metadata(Some(&[name])).await?;
     let ids: Vec<String> = if let Some(id) = metadata.topic_ids.get(name) {
-        // Another server would delete the topic, and fail afterwards.
-        read_all(client).await?;
+        let mut earlier = read_all(client).await?;
+        earlier.retain(|it| it.is_named(name));
+        ensure!(
+            earlier.is_empty(),
+            "it is live, and deleted topics have the same name: {}; purge them by id first, or delete the live one first to purge all",
+            summarize(&earlier)
+        );
         client.delete_topic(name).await?;
         vec![TopicId(id.0).to_string()]
     } else {

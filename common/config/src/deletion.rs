@@ -2,7 +2,7 @@
 //! and the minimums for new topics. Kafka has none of them.
 
 use crate::Configs;
-use crate::topic_config::{TopicConfig, broker_value, topic_key};
+use crate::topic_config::{CompactionConfig, TopicConfig, broker_value, topic_key};
 
 pub const RETENTION_MS: &str = "deleted.topic.retention.ms";
 pub const PROTECTION: &str = "deletion.protection";
@@ -47,7 +47,13 @@ pub fn shortened_by(before: &TopicConfig, after: &TopicConfig) -> Option<&'stati
     let compacts = after.compaction.is_some() && before.compaction.is_none();
     let deletes = after.deletes && !before.deletes;
     let untiers = before.tiering.is_enabled && !after.tiering.is_enabled;
+    let lowers = |read: fn(&CompactionConfig) -> u64| {
+        let both = before.compaction.zip(after.compaction);
+        both.is_some_and(|(before, after)| read(&after) < read(&before))
+    };
     let changes = [
+        (lowers(|it| it.min_lag_ms), "min.compaction.lag.ms"),
+        (lowers(|it| it.delete_retention_ms), "delete.retention.ms"),
         (compacts || deletes, "cleanup.policy"),
         (untiers, "remote.storage.enable"),
         (

@@ -6,6 +6,7 @@
 use crate::ids::TopicId;
 use crate::image::{MetadataImage, TopicRecord};
 use crate::mirror::MirroredTopic;
+use crate::transactions::Marker;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// The most markers or topics in one call.
@@ -21,6 +22,9 @@ pub struct RetainedTopic {
     /// The index of the metadata entry that deleted it.
     pub index: u64,
     pub deleted_ms: i64,
+    /// Those that coordinators could not write, in their order, each with its partition. They are
+    /// in the image so that a restore of the controllers keeps them.
+    pub missed_markers: Vec<(u32, Marker)>,
 }
 
 /// The last time that a topic was undeleted. It stays while the topic is live or retained.

@@ -62,6 +62,7 @@ pub(super) fn events() -> [MetadataEvent; 2] {
         record: image().topics.values().next().unwrap().clone(),
         default_min_isr: 2,
         mirrored: None,
+        missed_markers: vec![(1, MARKER)],
         index: 90,
         deleted_ms: 1_800_000_000_000,
     };

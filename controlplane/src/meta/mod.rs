@@ -278,11 +278,9 @@ impl MetaState {
                 retained::purge(&mut change, purge);
                 done(Ok(()))
             }
-            MetaCommand::RecordMarkers(markers) => Response::Done(
-                (markers.iter())
-                    .map(|(key, marker)| retained::record_marker(&mut change, *key, *marker))
-                    .collect(),
-            ),
+            MetaCommand::RecordMarkers(markers) => {
+                Response::Done(retained::record_markers(&mut change, markers))
+            }
             MetaCommand::ClearMarkers { partition, markers } => {
                 retained::clear_markers(&mut change, *partition, markers);
                 done(Ok(()))

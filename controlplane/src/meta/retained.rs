@@ -33,7 +33,6 @@ pub struct SavedTopic {
     emptied: BTreeMap<BrokerId, LossCause>,
     /// The brokers that may have lost its unflushed records.
     interrupted: BTreeSet<BrokerId>,
-    marker_count: u64,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
@@ -43,8 +42,6 @@ pub struct SavedPartition {
     unclean_epoch: Option<LeaderEpoch>,
     reassignment: Option<Move>,
     move_reason: Option<MoveReason>,
-    /// Those that coordinators could not write, in their order.
-    markers: Vec<Marker>,
 }
 
 /// Call it just before the topic is deleted.
@@ -54,10 +51,16 @@ pub(super) fn retain(change: &mut Change, topic: &TopicRecord, deleted_ms: i64) 
         is_manual: change.unpublished.manual_topics.contains(&topic.id),
         ..SavedTopic::default()
     };
+    let mut missed_markers = Vec::new();
     for (number, partition) in (0..).zip(&mut record.partitions) {
         let one = save_partition(change, (topic.id, number));
         partition.in_sync.clone_from(&one.reserve.eligible);
-        saved.marker_count += one.markers.len() as u64;
+        let state = change.image.replica_state(topic.id, number).into_iter();
+        missed_markers.extend(
+            state
+                .flat_map(|it| &it.missed_markers)
+                .map(|it| (number, *it)),
+        );
         saved.partitions.push(one);
     }
     change.unpublished.retained.insert(topic.id, saved);
@@ -69,6 +72,7 @@ pub(super) fn retain(change: &mut Change, topic: &TopicRecord, deleted_ms: i64) 
         mirrored,
         index: change.at.index,
         deleted_ms,
+        missed_markers,
     };
     change.push(MetadataEvent::RetainedTopicChanged {
         topic: topic.id,
@@ -87,7 +91,6 @@ fn save_partition(change: &Change, key: PartitionId) -> SavedPartition {
     let mut eligible = partition.reserve.eligible;
     eligible.retain(|id| !in_sync.contains(id));
     eligible.extend(in_sync);
-    let state = change.image.replica_state(key.0, key.1);
     SavedPartition {
         reserve: Reserve {
             eligible,
@@ -101,7 +104,6 @@ fn save_partition(change: &Change, key: PartitionId) -> SavedPartition {
         unclean_epoch: partition.integrity.unclean_epoch,
         reassignment: change.unpublished.moves.get(&key).cloned(),
         move_reason: change.unpublished.automatic_moves.get(&key).copied(),
-        markers: state.map_or_else(Vec::new, |it| it.missed_markers.clone()),
     }
 }
 
@@ -161,29 +163,38 @@ pub(super) fn note_power_loss(change: &mut Change, broker: BrokerId) {
 }
 
 /// Fails for a live topic, whose leader must get the marker.
-pub(super) fn record_marker(
+pub(super) fn record_markers(
     change: &mut Change,
-    (topic, number): PartitionId,
-    marker: Marker,
-) -> Result<(), ControlError> {
-    if change.image.topics.contains_key(&topic) {
-        return Err(ControlError::TopicExists);
-    }
-    let Some(retained) = change.image.retained_topics.get(&topic) else {
-        return Ok(());
+    markers: &[(PartitionId, Marker)],
+) -> Vec<Result<(), ControlError>> {
+    let mut changed: BTreeMap<TopicId, RetainedTopic> = BTreeMap::new();
+    let record = |&((topic, number), marker): &(PartitionId, Marker)| {
+        if change.image.topics.contains_key(&topic) {
+            return Err(ControlError::TopicExists);
+        }
+        let retained = change.image.retained_topics.get(&topic);
+        if let Some(retained) = retained.filter(|it| (number as usize) < it.record.partitions.len())
+        {
+            let missed = &mut changed
+                .entry(topic)
+                .or_insert_with(|| retained.clone())
+                .missed_markers;
+            if !missed.contains(&(number, marker)) {
+                missed.push((number, marker));
+            }
+        }
+        Ok(())
     };
-    let count = retained.record.partitions.len();
-    let saved = change.unpublished.retained.get_or_default(topic);
-    saved.partitions.resize_with(count, SavedPartition::default);
-    let partition = saved.partitions.get_mut(number as usize);
-    if let Some(partition) = partition.filter(|it| !it.markers.contains(&marker)) {
-        partition.markers.push(marker);
-        saved.marker_count += 1;
+    let results = markers.iter().map(record).collect();
+    for (topic, retained) in changed {
+        if retained.missed_markers.len() > MARKERS_MAX {
+            forget(change, topic);
+        } else {
+            let record = Some(retained);
+            change.push(MetadataEvent::RetainedTopicChanged { topic, record });
+        }
     }
-    if saved.marker_count > MARKERS_MAX as u64 {
-        forget(change, topic);
-    }
-    Ok(())
+    results
 }
 
 /// The partition's leader has written these missed markers.
@@ -242,11 +253,8 @@ pub(super) fn undelete(
     let mut saved = change.unpublished.retained.take(&topic).unwrap_or_default();
     end_retention(change, topic);
     record.name.clone_from(&wanted.new_name);
-    let mut replaced = BTreeSet::new();
-    for (number, partition) in (0..).zip(&mut record.partitions) {
-        if replace_removed_brokers(change, partition) {
-            replaced.insert(number);
-        }
+    let replacements = replace_removed_brokers(change, &mut record.partitions);
+    for partition in &mut record.partitions {
         partition.leader = None;
         partition.leader_epoch.0 += 1;
         partition.partition_epoch.0 += 1;
@@ -269,41 +277,63 @@ pub(super) fn undelete(
         balancing::mark_manual(change, topic);
     }
     restore_tiers(change, topic);
+    let mut missed: BTreeMap<u32, Vec<Marker>> = BTreeMap::new();
+    for (number, marker) in retained.missed_markers {
+        missed.entry(number).or_default().push(marker);
+    }
+    for (number, markers) in missed {
+        set_missed_markers(change, (topic, number), markers);
+    }
     let mut partitions = std::mem::take(&mut saved.partitions);
     partitions.resize_with(count, SavedPartition::default);
-    for (number, partition) in (0..).zip(partitions) {
-        let key = (topic, number);
-        if replaced.contains(&number) {
-            restart_empty(change, key);
-        } else {
-            restore_partition(change, key, partition, &saved);
+    for ((number, mut partition), added) in (0..).zip(partitions).zip(replacements) {
+        let mut emptied = saved.emptied.clone();
+        if let Some(added) = added {
+            // Its plan names a broker that is gone.
+            partition.reassignment = None;
+            partition.move_reason = None;
+            emptied.extend(added.into_iter().map(|id| (id, LossCause::OtherDisk)));
         }
+        restore_partition(
+            change,
+            (topic, number),
+            partition,
+            &emptied,
+            &saved.interrupted,
+        );
     }
     let record = change.image.topics.get(&topic).cloned();
     record.ok_or(ControlError::UnknownTopic)
 }
 
-/// Returns whether all its brokers were removed from the cluster, and others take their place.
-fn replace_removed_brokers(change: &Change, partition: &mut PartitionRecord) -> bool {
-    let is_registered = |id: &BrokerId| change.image.brokers.contains_key(id);
-    if partition.replicas.iter().any(is_registered) {
-        return false;
-    }
-    let factor = partition.replicas.len();
-    let factor = i16::try_from(factor.min(change.image.live_brokers().count())).unwrap_or(1);
-    let placed = placement::place(change, 1, factor).ok();
-    let Some(placed) = placed.and_then(|mut it| it.pop()) else {
-        return false;
+/// Gives the replicas of brokers that were removed from the cluster to others, as far as there are
+/// any. Returns the brokers that were added, for each partition that has changed.
+fn replace_removed_brokers(
+    change: &Change,
+    partitions: &mut [PartitionRecord],
+) -> Vec<Option<Vec<BrokerId>>> {
+    let is_removed = |id: &BrokerId| !change.image.brokers.contains_key(id);
+    let affected = partitions
+        .iter()
+        .filter(|it| it.replicas.iter().any(is_removed));
+    let factor_max = affected.map(|it| it.replicas.len()).max().unwrap_or(0);
+    let mut factors = (1..=i16::try_from(factor_max).unwrap_or(i16::MAX)).rev();
+    let placed = factors.find_map(|it| placement::place(change, partitions.len(), it).ok());
+    let mut placed = placed.into_iter().flatten();
+    let replace = |partition: &mut PartitionRecord| {
+        let candidates = placed.next().map_or_else(Vec::new, |it| it.replicas);
+        let mut replicas = partition.replicas.clone();
+        replicas.retain(|id| !is_removed(id));
+        let missing = partition.replicas.len() - replicas.len();
+        let added = candidates.into_iter().filter(|id| !replicas.contains(id));
+        let added = Vec::from_iter(added.take(missing));
+        replicas.extend(&added);
+        (missing > 0 && !replicas.is_empty()).then(|| {
+            partition.replicas = replicas;
+            added
+        })
     };
-    partition.replicas = placed.replicas;
-    true
-}
-
-fn restart_empty(change: &mut Change, key: PartitionId) {
-    let partition = change.partition(key).expect("the topic should exist");
-    let broker = partition.record.replicas[0];
-    storage_health::record_loss(change, key, broker, LossCause::OtherDisk);
-    election::settle(change, key, partition);
+    partitions.iter_mut().map(replace).collect()
 }
 
 fn restore_tiers(change: &mut Change, topic: TopicId) {
@@ -320,7 +350,8 @@ fn restore_partition(
     change: &mut Change,
     key: PartitionId,
     saved: SavedPartition,
-    topic: &SavedTopic,
+    emptied: &BTreeMap<BrokerId, LossCause>,
+    interrupted: &BTreeSet<BrokerId>,
 ) {
     if let Some(reassignment) = saved.reassignment {
         change.unpublished.moves.insert(key, reassignment);
@@ -329,19 +360,25 @@ fn restore_partition(
         change.unpublished.automatic_moves.insert(key, reason);
     }
     replica_state::publish(change, key);
-    set_missed_markers(change, key, saved.markers);
     let mut partition = change.partition(key).expect("the topic should exist");
     partition.reserve = saved.reserve;
     partition.recovery = saved.recovery;
     partition.integrity.unclean_epoch = saved.unclean_epoch;
     let replicas = partition.record.replicas.clone();
+    let holders = partition.reserve.eligible.clone();
+    let is_intact = |id: &BrokerId| replicas.contains(id) && !emptied.contains_key(id);
+    if !holders.is_empty() && !holders.iter().any(is_intact) || !replicas.iter().any(is_intact) {
+        let broker = holders.last().unwrap_or(&replicas[0]);
+        let cause = emptied.get(broker).copied().unwrap_or(LossCause::OtherDisk);
+        storage_health::record_loss(change, key, *broker, cause);
+    }
+    let reserve = &mut partition.reserve;
+    reserve.eligible.retain(|id| replicas.contains(id));
+    reserve.emptied.retain(|id| replicas.contains(id));
     for broker in &replicas {
-        if let Some(cause) = topic.emptied.get(broker) {
+        if emptied.contains_key(broker) {
             partition = partition.incomplete(*broker, false);
-            if replicas.len() == 1 {
-                storage_health::record_loss(change, key, *broker, *cause);
-            }
-        } else if replicas.len() > 1 && topic.interrupted.contains(broker) {
+        } else if replicas.len() > 1 && interrupted.contains(broker) {
             partition = partition.without(*broker);
         }
     }

@@ -11,7 +11,7 @@ use control_api::client::ControlClient;
 use control_api::ids::TopicId;
 use control_api::inspection::{Inspected, Inspection, StoreState};
 use control_api::message::{ControlError, NodeStatus};
-use control_api::tiering::{DeletedTopic, TopicRestore};
+use control_api::tiering::TopicRestore;
 use serde_json::{Value, json};
 
 /// What the metadata says about the object store. Brokers report its failures separately.
@@ -71,8 +71,7 @@ impl StoreSummary {
     }
 }
 
-/// Brings back a deleted topic. Without one, it loads the backup's copy of a topic that has
-/// lost records.
+/// Loads the backup's copy of a topic that has lost records, or else brings back a deleted topic.
 pub async fn restore_topic(
     client: &ControlClient,
     request: &TopicRestoreRequest<'_>,
@@ -90,17 +89,16 @@ pub async fn restore_topic(
         return load().await;
     }
     // A topic that has lost records may have the name of one that was deleted before it.
-    let is_tiered = |(_, it): (&TopicId, &DeletedTopic)| it.name == name;
     if let Some(topic) = existing
-        && !image.deleted_topics.iter().any(is_tiered)
         && backup::needs_backup(client, &image, topic.id).await?
     {
         return load().await;
     }
+    let new_id = TopicId::random(rand::random);
     let restore = TopicRestore {
         name: name.to_owned(),
         new_name: new_name.to_owned(),
-        new_id: TopicId::random(rand::random),
+        new_id,
     };
     let results = client.call(RestoreTopic(restore), ASK_TIME_MAX).await;
     let topic = match results.context(failed.clone())?.pop() {
@@ -121,7 +119,8 @@ pub async fn restore_topic(
             "{:#}\n",
             json!({ "topic": new_name, "partitions": partitions })
         ),
-        Form::Table if image.retained_topics.contains_key(&topic.id) => {
+        // A retained topic keeps its id.
+        Form::Table if topic.id != new_id => {
             format!(
                 "restored topic {new_name} with {partitions} partitions, its configs and its groups' offsets\n"
             )

@@ -7,7 +7,7 @@ use config_tables::topic_config::{MIN_ISR, TopicConfig, broker_configs};
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, TopicRecord};
 use control_api::level::Level;
-use control_api::message::{ConfigOperation, ConfigResource, ControlError, NewTopic};
+use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError, NewTopic};
 use control_api::partitions::new_topic_min_isr;
 use std::collections::BTreeMap;
 
@@ -24,8 +24,34 @@ pub(crate) fn check_unprotected(
     action: &str,
 ) -> Result<(), ControlError> {
     let protected = image.topics.get(&topic);
-    let protected = protected.filter(|it| is_protected(&it.configs));
+    let protected = protected.filter(|it| is_guarded(image, it));
     protected.map_or(Ok(()), |it| Err(refusal(it, action)))
+}
+
+/// A mirror's copy follows its source, so its protection begins at its promotion.
+fn is_guarded(image: &MetadataImage, topic: &TopicRecord) -> bool {
+    let mirrored = image.mirrors.topics.get(&topic.id);
+    is_protected(&topic.configs) && mirrored.is_none_or(|it| it.is_promoted())
+}
+
+/// A tool that replaces all configs may not know of the protection, so it stays unless it is named.
+pub(super) fn keep_in_replacement(current: &Configs, change: &mut ConfigChange) {
+    let names_it = |it: &ConfigOperation| matches!(it, ConfigOperation::Set(name, _) if name == deletion::PROTECTION);
+    if change.replace_all && is_protected(current) && !change.operations.iter().any(names_it) {
+        let kept = ConfigOperation::Set(deletion::PROTECTION.to_owned(), "true".to_owned());
+        change.operations.push(kept);
+    }
+}
+
+pub(super) fn note_change(image: &mut MetadataImage, resource: &ConfigResource, configs: Configs) {
+    match resource {
+        ConfigResource::Topic(id) => {
+            let topic = image.topics.get_mut(id);
+            topic.expect("its configs were found").configs = configs;
+        }
+        ConfigResource::Broker(broker) => drop(image.broker_configs.insert(*broker, configs)),
+        ConfigResource::Group(_) => {}
+    }
 }
 
 fn refusal(topic: &TopicRecord, action: &str) -> ControlError {
@@ -70,7 +96,7 @@ pub(super) fn check_change(
     wanted: &Configs,
 ) -> Result<(), ControlError> {
     let before = &image.broker_configs;
-    let is_guarded = |topic: &&TopicRecord| is_protected(&topic.configs);
+    let is_guarded = |topic: &&TopicRecord| is_guarded(image, topic);
     match resource {
         ConfigResource::Topic(id) => {
             let topic = image.topics.get(id).filter(is_guarded);

@@ -148,6 +148,7 @@ mod tests {
                 mirrored: None,
                 index,
                 deleted_ms: 0,
+                missed_markers: Vec::new(),
             };
             image.retained_topics.insert(id, retained);
         }

@@ -7,6 +7,7 @@ use control_api::client::{ClientError, ControlClient};
 use control_api::ids::Position;
 use control_api::image::MetadataImage;
 use control_api::message::{ControlError, MetadataUpdate, OffsetSelection, Request, Response};
+use control_api::retained::Purge;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -435,7 +436,7 @@ async fn follow(
 }
 
 #[tokio::test]
-async fn offsets_of_a_deleted_topic_are_forgotten() {
+async fn offsets_of_a_purged_topic_are_forgotten() {
     let cluster = Cluster::start(1, &["--session-ms", "60000"]).await;
     let client = cluster.client();
     live_broker(&client, 1).await;
@@ -451,6 +452,13 @@ async fn offsets_of_a_deleted_topic_are_forgotten() {
         .call(Request::DeleteTopics { topics }, PATIENCE)
         .await
         .unwrap();
+    let purge = Purge {
+        topics: vec![topic("gone").id],
+        index_max: u64::MAX,
+        includes_tiers: true,
+    };
+    let purged = client.call(Request::PurgeTopics(purge), PATIENCE);
+    purged.await.unwrap();
     eventually("the offsets to go", async || {
         (committed(&client, "g").await == [(2, 2)]).then_some(())
     })
