@@ -54,6 +54,7 @@ pub(crate) struct Coordinator<I: Io> {
     /// Since when each partition has missed every cut.
     stalled_since: BTreeMap<PartitionId, Instant>,
     hold_ms: u64,
+    announced_at: Instant,
 }
 
 struct Change {
@@ -93,6 +94,7 @@ impl Round {
 impl<I: Io> Coordinator<I> {
     pub(crate) fn new(context: Rc<TieringContext<I>>, garbage: Rc<Garbage<I>>) -> Self {
         Coordinator {
+            announced_at: context.io.now(),
             sweep: Sweep::new(context.clone(), garbage.clone()),
             context,
             garbage,
@@ -134,6 +136,7 @@ impl<I: Io> Coordinator<I> {
     }
 
     async fn take_cut(&mut self, is_in_round: bool) -> Result<Cut> {
+        self.announced_at = self.context.io.now();
         let brokers = cut::announce(&self.context, self.recovery_point_ms, is_in_round).await;
         let previous_ms = self.working.cut.taken_ms;
         let taken = cut::take(&self.context, &brokers, self.hold_ms, previous_ms).await;
@@ -337,14 +340,13 @@ impl<I: Io> Coordinator<I> {
         let context = self.context.clone();
         let recovery_point_ms = self.recovery_point_ms;
         let passes = pin!(passes::run(&context, tasks, round.sequence, interval_ms));
-        // Other brokers take over if they hear nothing.
+        // Other brokers take over if they hear nothing, also during a round of many short passes.
         let announcing = async {
             loop {
-                context
-                    .io
-                    .sleep_until(context.io.now().after_ms(ANNOUNCE_MS))
-                    .await;
+                let due = self.announced_at.after_ms(ANNOUNCE_MS);
+                context.io.sleep_until(due).await;
                 cut::announce(&context, recovery_point_ms, true).await;
+                self.announced_at = context.io.now();
             }
         };
         let results: Vec<Copied> = match select(passes, Box::pin(announcing)).await {
