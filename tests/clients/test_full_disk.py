@@ -114,7 +114,7 @@ def test_status_and_metrics_name_a_full_disk_until_a_topic_is_deleted(small):
 
 
 @pytest.mark.parametrize("small", ["broker-1"], indirect=True)
-def test_deleted_topics_give_way_oldest_first_and_no_append_is_refused(small):
+def test_deleted_topics_are_evicted_oldest_first_and_no_append_is_refused(small):
     def retained():
         return {row["topic"]: row["complete"] for row in result("topic", "list", "--deleted", "-b", small.bootstrap)}
 
@@ -127,7 +127,7 @@ def test_deleted_topics_give_way_oldest_first_and_no_append_is_refused(small):
     wait_until(lambda: retained() == {"older": PARTITIONS, "newer": PARTITIONS}, "both topics to be retained")
     data = small.data / "broker-1"
 
-    def has_given_way():
+    def is_evicted():
         """Keeps the free space just below half of the disk. Closing a log frees some."""
         usage = shutil.disk_usage(data)
         if retained()["older"] < PARTITIONS:
@@ -136,7 +136,7 @@ def test_deleted_topics_give_way_oldest_first_and_no_append_is_refused(small):
             filler.write(bytes(max(0, usage.free - usage.total // 2 + (1 << 19))))
         return False
 
-    wait_until(has_given_way, "the older topic to be erased")
+    wait_until(is_evicted, "the older topic to be erased")
     assert retained()["newer"] == PARTITIONS
     small.wait_for_log("erased replicas of a deleted topic early")
     assert produce(small, VALUE) == {NONE}

@@ -38,7 +38,7 @@ async fn measure<I: Io>(shard: &Shard<I>) -> Option<ShardReport> {
         busy_percent: (busy_ratio * 100.0).round() as u8,
         disk: volume.map(|volume| DiskUse {
             capacity: volume.used.saturating_add(volume.usable),
-            // Deleted topics give way, so they are no reason for a move.
+            // Deleted topics are evicted first, so they are no reason for a move.
             used: volume.used.saturating_sub(shard.placement.retained.bytes()),
         }),
         logs: logs.len() as u32,

@@ -112,7 +112,7 @@ fn draw_configs(
     configs
 }
 
-/// Whoever is asked may answer too late, so whether it is there is looked up. What was asked for long ago may be, too.
+/// A response may be lost and an old request may arrive late, so the metadata decides the result.
 async fn create(work: &Work, customer: &mut Customer, name: &str) -> TopicRecord {
     let partitions = 1 + customer.draw(work.habits.partitions_max) as i32;
     let configs = draw_configs(&work.habits, customer, name);
