@@ -9,6 +9,7 @@ use control_api::tiering::RemoteLog;
 use futures::{StreamExt, stream};
 
 use super::lost::{is_lost, read_patiently};
+use super::passes::COPY_MS_MAX;
 use super::plan::{self, LEVEL_MAX, Merge};
 use super::shared::SharedWriter;
 use crate::io::objects::StoreError;
@@ -31,6 +32,8 @@ use crate::tiering::job::is_sole_replica;
 const PASS_MS: u64 = 10_000;
 /// From the start of a pass, for the records of the cut to be committed.
 const COMMIT_WAIT_MS: u64 = 2_000;
+/// A round may be this much later than its interval, and still find the tombstones that it needs.
+const HOLD_MARGIN_MS: u64 = 60_000;
 /// Each holds up to one piece in memory, or has objects in flight.
 const PARTITIONS_IN_FLIGHT: usize = 4;
 /// At the last level, a partition gets objects of its own for this part of the usual size.
@@ -45,6 +48,8 @@ struct Pass<'a, I: Io> {
     started: Instant,
     /// Merges and rewrites begin only until then, because the cut waits for them.
     upkeep_deadline: Instant,
+    /// How long the cleaner keeps the tombstones that a copy has yet to read.
+    hold_ms: u64,
 }
 
 /// A pass extends every copy before it rewrites any.
@@ -91,6 +96,7 @@ pub(super) async fn copy<I: Io>(shard: &Shard<I>, request: &CopyRequest) -> Vec<
         sequence: request.sequence,
         started,
         upkeep_deadline: started.after_ms((request.interval_ms / 2).min(PASS_MS)),
+        hold_ms: request.interval_ms.saturating_add(HOLD_MARGIN_MS),
     };
     let own = request.tasks.iter();
     let mut own = Vec::from_iter(own.filter_map(|task| Some((task, led(shard, &task.sample)?))));
@@ -168,7 +174,8 @@ impl<I: Io> Pass<'_, I> {
         }
         let _pin = partition.mobility().pin();
         // A slow read could otherwise copy a value, and arrive after its tombstone has expired.
-        let _hold = partition.log().cleaner().hold_tombstones();
+        let cleaner = partition.log().cleaner();
+        cleaner.hold_tombstones(Offset(0), self.started.after_ms(COPY_MS_MAX));
         let is_sole = is_sole_replica(&self.shard.tiering, key_of(task.sample.partition));
         let mut copier = Copier {
             pass: self,
@@ -184,6 +191,10 @@ impl<I: Io> Pass<'_, I> {
             Step::Extend => Box::pin(copier.run(entry, task.accepts_loss)).await,
             Step::Rewrite => Box::pin(copier.rewrite(entry)).await,
         };
+        // Otherwise a short `delete.retention.ms` would make the copy begin again in every round.
+        let unread = entry.copies().map(|it| it.end.max(it.cleaned)).min();
+        let until = self.shard.io.now().after_ms(self.hold_ms);
+        cleaner.hold_tombstones(Offset(unread.unwrap_or(0)), until);
         let gaps = &self.shard.partitions.remote.store.metrics.gaps;
         gaps.inc_by(copier.source.take_skipped_ranges());
         if led(self.shard, &task.sample).is_none() {

@@ -13,7 +13,7 @@ use crate::messages::catalog::{BackupNames, Entry};
 use crate::shard::task_state::TieringContext;
 
 /// For a pass with its last uploads.
-const COPY_MS_MAX: u64 = 900_000;
+pub(super) const COPY_MS_MAX: u64 = 900_000;
 /// Keeps a request and its response within a frame.
 const CALL_BYTES_MAX: usize = 4 << 20;
 

@@ -1,6 +1,6 @@
 //! What a log offers to the shard's cleaner and to replication.
 
-use crate::io::Io;
+use crate::io::{Instant, Io};
 use crate::log::cleaner::job::{Job, Purpose};
 use crate::log::cleaner::key_map::KeyMap;
 use crate::log::cleaner::pass;
@@ -35,10 +35,11 @@ impl<I: Io> Log<I> {
 }
 
 impl<'a, I: Io> Cleaner<'a, I> {
-    /// For a reader that must not see a value and then miss its tombstone. A pass that is running
-    /// only removes tombstones whose values are gone already.
-    pub fn hold_tombstones(&self) -> TombstoneHold<'a> {
-        self.status.hold_tombstones()
+    /// Keeps the tombstones from `from` on, as far as the log still has them, for a reader that
+    /// must not see a value and then miss its tombstone. It replaces an earlier hold.
+    pub fn hold_tombstones(&self, from: Offset, until: Instant) {
+        let from = from.max(self.removed_tombstones_end());
+        self.status.hold.set(Some(TombstoneHold { from, until }));
     }
 
     /// While a server is silent, one wrong clock can be the cluster's later bound. A pass that was
@@ -165,7 +166,8 @@ impl<'a, I: Io> Cleaner<'a, I> {
         let now_ms = self.state.io.clock().latest_ms;
         let expired_end = state.expired_end(now_ms, retention_ms.unwrap_or(0));
         // The clock may have gone back since a pass removed some.
-        expired_end.max(state.oldest_pass_end())
+        let end = expired_end.max(state.oldest_pass_end());
+        self.status.removable_end(end, self.state.io.now())
     }
 
     /// Whether this replica or, as far as it knows, any other has ever been cleaned.

@@ -61,7 +61,7 @@ impl Plan {
             || start < stored.planned_end
             || start < leader_cleaned && leader_cleaned <= committed;
         let expired_end = stored.expired_end(now_ms, config.delete_retention_ms);
-        let expired_end = cleaner.removable_end(expired_end);
+        let expired_end = cleaner.removable_end(expired_end, log.0.state.io.now());
         let tombstones_end = expired_end.min(stored.floor);
         let has_tombstone_below = |end| stored.first_tombstone.is_some_and(|first| first < end);
         // A replica that has cleaned less may still have those batches, and may not have copied their marker yet.

@@ -22,9 +22,7 @@ pub(crate) struct CleanerStatus {
     pub(super) replicas_cleaned: Cell<Option<Offset>>,
     /// The first commit marker that the last pass kept although its records are gone.
     pub(super) first_obsolete_marker: Cell<Option<Offset>>,
-    /// While there are holds, the tombstones and markers from `held_from` on stay.
-    pub(super) holds: Cell<usize>,
-    pub(super) held_from: Cell<Offset>,
+    pub(super) hold: Cell<Option<TombstoneHold>>,
     pub(super) repair: RepairExchange,
     pub(super) future_pass: Cell<Option<FuturePass>>,
 }
@@ -43,16 +41,11 @@ pub(super) struct Mapping {
     pub(super) records: u64,
 }
 
-/// Keeps the tombstones whose values the log still had when it was taken, until it is dropped.
-#[must_use]
-pub struct TombstoneHold<'a> {
-    status: &'a CleanerStatus,
-}
-
-impl Drop for TombstoneHold<'_> {
-    fn drop(&mut self) {
-        self.status.holds.update(|it| it - 1);
-    }
+/// The tombstones and commit markers from `from` on stay until this time.
+#[derive(Clone, Copy)]
+pub(super) struct TombstoneHold {
+    pub(super) from: Offset,
+    pub(super) until: Instant,
 }
 
 /// Between a rebuild and the stream from the leader.
@@ -84,19 +77,10 @@ impl CleanerStatus {
             .min(state.accepted_floor)
     }
 
-    pub(super) fn hold_tombstones(&self) -> TombstoneHold<'_> {
-        let cleaned = self.state.borrow().cleaned;
-        self.held_from.set(self.removable_end(cleaned));
-        self.holds.update(|it| it + 1);
-        TombstoneHold { status: self }
-    }
-
     /// Lowers `end` to where a hold begins.
-    pub(super) fn removable_end(&self, end: Offset) -> Offset {
-        match self.holds.get() {
-            0 => end,
-            _ => end.min(self.held_from.get()),
-        }
+    pub(super) fn removable_end(&self, end: Offset, now: Instant) -> Offset {
+        let hold = self.hold.get().filter(|it| now < it.until);
+        hold.map_or(end, |it| end.min(it.from))
     }
 
     pub(crate) fn planned_end(&self) -> Offset {

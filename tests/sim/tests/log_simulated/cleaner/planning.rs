@@ -208,15 +208,16 @@ fn a_tombstone_stays_for_a_reader_that_may_have_seen_its_value() {
     let io = world.boot(HOST);
     io.run(async {
         let log = log_with_a_tombstone(&io).await;
-        let early = log.cleaner().hold_tombstones();
+        let until = io.now().after_ms(u64::from(u32::MAX));
+        log.cleaner().hold_tombstones(Offset(0), until);
         clean(&log).await;
         expire_tombstones(&world, &log);
-        let late = log.cleaner().hold_tombstones();
+        log.cleaner().hold_tombstones(Offset(0), until);
         assert!(!log.cleaner().cleaning_need().is_due);
         clean(&log).await;
         assert_eq!(offsets(&log).await, [1, 2]);
-        drop((early, late));
-        let _after_the_value = log.cleaner().hold_tombstones();
+        assert_eq!(log.cleaner().removed_tombstones_end(), Offset(0));
+        log.cleaner().hold_tombstones(Offset(0), io.now());
         assert_eq!(clean(&log).await.removed_tombstones, 1);
     })
     .unwrap();
