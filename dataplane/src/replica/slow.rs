@@ -13,6 +13,7 @@ use super::leader::{Lags, Wanted};
 use crate::io::{Instant, Io};
 use crate::partition::Partition;
 use crate::partition::leader::slow_replicas::{Sampler, TICK_MS, Verdicts};
+use crate::task::backoff::Backoff;
 use crate::task::event::Event;
 
 /// A follower counts as a substitute only if it was caught up this recently.
@@ -24,10 +25,11 @@ const ISOLATED_MS_MIN: u64 = 5_000;
 const TURN_MS_MIN: u64 = 10_000;
 const TURN_MS_MAX: u64 = 60_000;
 /// Resigning holds up `acks=1`. So a leader tries only if a controller has just responded, only
-/// for a moment, and only once in each interval.
+/// for a moment, and at growing intervals. One failed attempt must not keep it from acting on a
+/// later fault.
 const CONFIRMATION_AGE_MS_MAX: u64 = 1_000;
 const RESIGNATION_MS_MAX: u64 = 2_000;
-const RESIGNATION_INTERVAL_MS: u64 = 60_000;
+const RESIGNATION_INTERVALS: Backoff = Backoff::new(10_000, 60_000);
 
 /// One shard's view of the brokers, its own included.
 pub(super) struct SlowBrokers<I: Io> {
@@ -49,8 +51,26 @@ pub(super) struct Review<'a, I: Io> {
     pub(super) now: Instant,
     /// When a controller last confirmed this broker's metadata.
     pub(super) confirmed_at: Instant,
-    /// When the leader last began to resign, in this leader epoch.
-    pub(super) resignation: &'a Cell<Option<Instant>>,
+    pub(super) resignation: &'a Cell<Resignation>,
+}
+
+/// A leader's last attempt to resign, in this leader epoch.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Resignation {
+    began: Instant,
+    /// From then to the next attempt. 0 before the first.
+    interval_ms: u64,
+}
+
+impl Resignation {
+    /// Begins an attempt if one is allowed. Returns whether one is going on.
+    fn attempt(&mut self, now: Instant) -> bool {
+        if now >= self.began.after_ms(self.interval_ms) {
+            self.began = now;
+            self.interval_ms = RESIGNATION_INTERVALS.next_ms(self.interval_ms);
+        }
+        now < self.began.after_ms(RESIGNATION_MS_MAX)
+    }
 }
 
 impl<I: Io> SlowBrokers<I> {
@@ -229,13 +249,9 @@ impl<I: Io> Review<'_, I> {
         if self.now > self.confirmed_at.after_ms(CONFIRMATION_AGE_MS_MAX) {
             return false;
         }
-        let recent = self
-            .resignation
-            .get()
-            .filter(|it| self.now < it.after_ms(RESIGNATION_INTERVAL_MS));
-        let began = recent.unwrap_or(self.now);
-        self.resignation.set(Some(began));
-        let is_resigning = self.now < began.after_ms(RESIGNATION_MS_MAX);
+        let mut resignation = self.resignation.get();
+        let is_resigning = resignation.attempt(self.now);
+        self.resignation.set(resignation);
         self.partition.leader().set_resigning(is_resigning);
         is_resigning
     }
@@ -256,5 +272,18 @@ impl<I: Io> Review<'_, I> {
         let spans_racks = self.lags.iter().any(|(id, ..)| rack(id) != rack(leader));
         members.len() >= self.min_isr.max(2)
             && (!spans_racks || members.iter().any(|id| rack(*id) != rack(members[0])))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_resignation_is_repeated_soon_and_then_once_a_minute() {
+        let mut resignation = Resignation::default();
+        let seconds = (5..200).filter(|it| resignation.attempt(Instant(0).after_ms(it * 1_000)));
+        let expected = [5, 6, 15, 16, 35, 36, 75, 76, 135, 136, 195, 196];
+        assert_eq!(Vec::from_iter(seconds), expected);
     }
 }

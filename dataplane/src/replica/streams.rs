@@ -25,7 +25,7 @@ use super::link::{Link, RECONNECT_BACKOFF, Role, STABLE_MS};
 use super::protocol::ProtocolError;
 use super::receiver::StreamError;
 use super::sender::{Fed, Sender};
-use super::slow::{Review, SlowBrokers};
+use super::slow::{Resignation, Review, SlowBrokers};
 use super::throttle::{Throttle, Throttles};
 use crate::io::{Instant, Io};
 use crate::limits::{REPLICA_REVIEW_MS, return_ms};
@@ -90,7 +90,7 @@ struct Led<I: Io> {
     lags: Lags,
     /// The log end at the last review.
     reviewed_end: Cell<Offset>,
-    resignation: Cell<Option<Instant>>,
+    resignation: Cell<Resignation>,
 }
 
 /// Feeds followers for as long as the shard runs.
@@ -152,7 +152,7 @@ impl<I: Io> Streams<I> {
             Some(_) | None => {
                 let lags = Lags::new(followers, now);
                 let new = Led {
-                    resignation: Cell::new(None),
+                    resignation: Cell::default(),
                     reviewed_end: Cell::new(partition.log_end()),
                     partition,
                     epoch,
