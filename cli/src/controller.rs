@@ -13,8 +13,10 @@ mod mirror_records;
 mod mirror_reverse;
 mod mirror_rollback;
 mod optional;
+mod quorum_restore;
 mod serve;
 mod store_owner;
+pub(crate) mod topic_restore;
 
 pub(crate) use self::admin::on_runtime;
 use self::args::{Command, CommandLine};

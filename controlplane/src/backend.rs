@@ -6,11 +6,12 @@ use crate::member::node_of;
 use crate::meta::MetaState;
 use crate::node::Node;
 use crate::offsets::OffsetsState;
-use crate::quorum::{change, formation};
+use crate::quorum::{change, formation, restoration};
 use crate::{clock, levels, settings};
 use control_api::calls::QuorumProgress;
 use control_api::level::Levels;
 use control_api::message::{ControlError, QuorumChange, QuorumStatus, RaftGroupStatus, Response};
+use control_api::quorum_backup::RestoreStep;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,6 +89,10 @@ impl Backend for Arc<Node> {
 
     async fn init_quorum(&self) -> Result<QuorumProgress, ControlError> {
         formation::init(self).await
+    }
+
+    async fn restore_quorum(&self, step: RestoreStep) -> Result<QuorumProgress, ControlError> {
+        restoration::take_step(self, step).await
     }
 
     async fn change_quorum(

@@ -8,7 +8,7 @@ mod pruning;
 
 pub use self::pruning::IdPruning;
 pub(crate) use self::pruning::IdRank;
-use control_api::backup::BackupChange;
+use control_api::backup::{BackupChange, RestoredOffsets};
 use control_api::balancing::AutomaticMove;
 use control_api::codec::{self, Format};
 use control_api::compat::imports::ImportsV1;
@@ -346,6 +346,7 @@ pub enum OffsetsCommand {
     ImportOffsets(Vec<ImportedOffsets>),
     /// The response is the number of removed ids, as a `u64`.
     PruneIds(IdPruning),
+    RestoreOffsets(RestoredOffsets),
 }
 
 formats! {
@@ -367,6 +368,7 @@ formats! {
         170 ChangeShares(Vec<ShareChange>) was [1 below 12: ShareChangesV1],
         171 ImportOffsets(Vec<ImportedOffsets>) was [1 below 12: ImportsV1],
         172 PruneIds(IdPruning),
+        238 RestoreOffsets(RestoredOffsets),
         173 ChangeGroupsAndOwners { changes: Vec<GroupChange>, owners: Vec<Ownership> },
     }
     below 12 write compat::downgrade_offsets_command;
@@ -405,6 +407,7 @@ impl Command for OffsetsCommand {
             OffsetsCommand::ChangeShares(_) => Level::SHARE_GROUPS,
             OffsetsCommand::ImportOffsets(_) => Level::MIRRORS,
             OffsetsCommand::PruneIds(_) => Level::PACKED_IDS,
+            OffsetsCommand::RestoreOffsets(_) => Level::SAFE_DEFAULTS,
             OffsetsCommand::ChangeTransactions(changes) => {
                 let levels = changes.iter().map(|change| match packing::packs(change) {
                     true => Level::PACKED_IDS,
@@ -422,6 +425,7 @@ impl Command for OffsetsCommand {
                 | OffsetsCommand::ChangeGroupsAndOwners { .. }
                 | OffsetsCommand::ChangeTransactions(_)
                 | OffsetsCommand::ChangeShares(_)
+                | OffsetsCommand::RestoreOffsets(_)
         );
         match is_batch && level >= Level::SECTIONS {
             true => COMMAND_BYTES_MAX,

@@ -38,6 +38,7 @@ mod quorum;
 mod recovery;
 mod replica_health;
 mod replica_state;
+mod restores;
 mod retained;
 mod safe_defaults;
 mod safe_writes;
@@ -122,6 +123,7 @@ fn every_version_of_everything_is_still_read() {
             vec![level_11::reversal::request()],
             safe_defaults::requests(),
             retained::requests(),
+            restores::requests(),
         ]
         .concat(),
         &mut known,
@@ -140,6 +142,7 @@ fn every_version_of_everything_is_still_read() {
             vec![tiering::response(), mirror::response()],
             share::responses(),
             safe_defaults::responses(),
+            vec![restores::response()],
         ]
         .concat(),
         &mut known,
@@ -152,7 +155,7 @@ fn every_version_of_everything_is_still_read() {
     let all_events = all_events
         .chain(security::events())
         .chain(tiering::events())
-        .chain([backup::event()])
+        .chain([backup::event(), restores::event()])
         .chain(retained::events())
         .chain(mirror::events());
     check("event", all_events.collect(), &mut known);
@@ -192,7 +195,7 @@ fn every_version_of_everything_is_still_read() {
             mirror::offsets_command(),
         ],
         packed_ids::prunings(),
-        vec![level_11::owners::command()],
+        vec![level_11::owners::command(), restores::command()],
     ];
     check("offsets-command", commands.concat(), &mut known);
     check("inspection", packed_ids::inspections(), &mut known);

@@ -12,6 +12,7 @@ use crate::metrics::Metrics;
 use crate::offsets::OffsetsState;
 use crate::raft::reserve::Reserve;
 use crate::relay::Relay;
+use crate::restore_upload::Upload;
 use crate::sessions::Sessions;
 use control_api::client::ControlClient;
 use control_api::clock::{ClockReading, ClusterClock};
@@ -40,6 +41,7 @@ pub struct Node {
     /// Notified when a broker's process has exited, so that it is fenced at once.
     pub(crate) broker_exited: Notify,
     pub(crate) cluster_clock: ClusterClock,
+    pub(crate) upload: tokio::sync::Mutex<Upload>,
     started: Instant,
 }
 
@@ -64,6 +66,7 @@ impl Node {
         })?;
         Ok(Node {
             metrics: Metrics::new([&meta.times, &offsets.times], &handlers.metrics)?,
+            upload: tokio::sync::Mutex::default(),
             log_ends: Arc::clone(&handlers.log_ends),
             handlers,
             meta,

@@ -10,6 +10,7 @@ pub(crate) mod change;
 pub(crate) mod follow;
 pub(crate) mod formation;
 pub mod plan;
+pub(crate) mod restoration;
 
 use self::plan::{Members, Plan, Step};
 use crate::group::{Group, silence, stored_index};

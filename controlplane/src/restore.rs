@@ -8,9 +8,10 @@
 mod image;
 pub mod snapshot;
 
+use crate::backup_file::{self, QuorumStates};
 use crate::data::DataDirectory;
 use crate::meta::MetaState;
-use crate::offsets::OffsetsState;
+use crate::offsets::{OffsetsState, export};
 use crate::raft::offline::StoppedGroup;
 use anyhow::{Context, bail, ensure};
 use control_api::compat::unversioned::decode_any_image;
@@ -25,11 +26,7 @@ pub async fn restore(
     files: &[PathBuf],
     offsets_from: Option<&Path>,
 ) -> anyhow::Result<String> {
-    let images = files.iter().map(|file| {
-        let image = read_image(file).with_context(|| format!("cannot read {}", file.display()))?;
-        Ok((file.as_path(), image))
-    });
-    let images = images.collect::<anyhow::Result<Vec<_>>>()?;
+    let images = read_images(files)?;
     let (file, newest) = image::newest(&images)?;
     let restored = image::with_margins(newest)?;
     let at = restored.position();
@@ -60,7 +57,11 @@ pub async fn restore(
             let own = StoppedGroup::open(&directory.group("offsets")).await;
             let own: StoppedGroup<OffsetsState> =
                 own.with_context(|| format!("cannot read the offsets group in {shown}"))?;
-            let (at, state) = read_offsets(backup, data, &newest.cluster_id).await?;
+            ensure!(
+                fs::canonicalize(backup).ok() != fs::canonicalize(data).ok(),
+                "--offsets-from must name a copy, not the directory that is being restored"
+            );
+            let (at, state) = read_offsets(backup, &restored).await?;
             let last = own.last();
             ensure!(
                 last.index <= at.index && last.term <= at.term,
@@ -103,6 +104,38 @@ pub async fn restore(
     ))
 }
 
+/// The states for a new quorum, from the same files as [`restore`], and a summary for the operator.
+pub async fn read_states(
+    files: &[PathBuf],
+    offsets_from: Option<&Path>,
+) -> anyhow::Result<(QuorumStates, String)> {
+    let images = read_images(files)?;
+    let (file, newest) = image::newest(&images)?;
+    let restored = image::with_margins(newest)?;
+    let mut offsets = match offsets_from {
+        Some(backup) => read_offsets(backup, &restored).await?.1,
+        None => export::import(restored.feature_level, std::iter::empty()),
+    };
+    offsets.retire_producers();
+    let summary = format!(
+        "{} topics of cluster {} from {}, with {} committed offsets",
+        newest.topics.len(),
+        newest.cluster_id,
+        file.display(),
+        offsets.offset_count()
+    );
+    let meta = MetaState::of(restored);
+    Ok((QuorumStates { meta, offsets }, summary))
+}
+
+fn read_images(files: &[PathBuf]) -> anyhow::Result<Vec<(&Path, MetadataImage)>> {
+    let images = files.iter().map(|file| {
+        let image = read_image(file).with_context(|| format!("cannot read {}", file.display()))?;
+        Ok((file.as_path(), image))
+    });
+    images.collect()
+}
+
 /// A quorum that no broker has joined replaces controllers of which there is no backup.
 fn fits_cluster(image: &MetadataImage, cluster_id: &str) -> bool {
     image.cluster_id == cluster_id || (image.brokers.is_empty() && image.topics.is_empty())
@@ -114,32 +147,40 @@ fn fits_cluster(image: &MetadataImage, cluster_id: &str) -> bool {
 /// last entries were committed.
 async fn read_offsets(
     backup: &Path,
-    data: &Path,
-    cluster_id: &str,
+    restored: &MetadataImage,
 ) -> anyhow::Result<(Position, OffsetsState)> {
     let shown = backup.display();
-    ensure!(
-        fs::canonicalize(backup).ok() != fs::canonicalize(data).ok(),
-        "--offsets-from must name a copy, not the directory that is being restored"
-    );
+    let check_cluster = |image: &MetadataImage| {
+        ensure!(
+            fits_cluster(image, &restored.cluster_id),
+            "{shown} belongs to cluster {}, and the images to cluster {}",
+            image.cluster_id,
+            restored.cluster_id
+        );
+        Ok(())
+    };
+    if !backup.is_dir() {
+        let read = || QuorumStates::decode(&fs::read(backup)?);
+        let states = read().with_context(|| format!("cannot read {shown}"))?;
+        check_cluster(states.meta.image())?;
+        return Ok((restored.position(), states.offsets));
+    }
     let directory = DataDirectory::open_for_restore(backup)?;
     // The offsets are worth restoring even if the metadata beside them is corrupt.
     if let Ok(meta) = StoppedGroup::<MetaState>::open(&directory.group("meta")).await {
-        let image = meta.state().image();
-        ensure!(
-            fits_cluster(image, cluster_id),
-            "{shown} belongs to cluster {}, and the images to cluster {cluster_id}",
-            image.cluster_id
-        );
+        check_cluster(meta.state().image())?;
     }
     let group = StoppedGroup::<OffsetsState>::open(&directory.group("offsets")).await;
     let group = group.with_context(|| format!("cannot read the offsets group in {shown}"))?;
     Ok((image::position_after(group.last()), group.into_state()))
 }
 
-/// A broker stores the CRC-32C of the encoded image, then the image.
+/// A broker stores the CRC-32C of the encoded image, then the image. A backup file has one too.
 fn read_image(file: &Path) -> anyhow::Result<MetadataImage> {
     let bytes = fs::read(file)?;
+    if backup_file::has_magic(&bytes) {
+        return Ok(QuorumStates::decode(&bytes)?.meta.image().clone());
+    }
     let encoded = bytes.split_first_chunk::<4>();
     let encoded = encoded.filter(|(crc, encoded)| crc32c::crc32c(encoded).to_le_bytes() == **crc);
     let (_, encoded) =

@@ -263,6 +263,7 @@ fn is_listing(response: &Response) -> bool {
             | Response::StableOffsets(_)
             | Response::OffsetPage(_)
             | Response::ExportPage(_)
+            | Response::StatePart(_)
             | Response::ChangedOffsets(_)
             | Response::Groups(_)
             | Response::GroupPage(_)

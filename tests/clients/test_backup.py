@@ -63,17 +63,27 @@ class BackupSite(Site):
         self.start("controller")
         self.stop()
 
-    def restore_all(self, loses_records=False):
+    def remove_data(self, kind, number):
+        shutil.rmtree(self.data / f"{kind}-{number}")
+
+    def start_empty(self, *kinds):
+        """The servers wait for a restore."""
+        for kind, number in itertools.product(kinds, self.numbers):
+            self.spawn(kind, number, environment={"MILLRACE_CONTROLLER_AUTO_INIT": "false"})
+
+    def restore_running(self, *options):
+        return self.restore(1, "--no-wait", *options, data=None, controllers=",".join(self.controller_addresses()))
+
+    def restore_all(self, *options, loses_records=False):
         """Follows the manual after the loss of every disk, and returns the report."""
-        self.replace_disks()
-        restores = [self.restore(number, "--no-wait") for number in self.numbers]
-        assert all(done.returncode == 0 and done.stdout == restores[0].stdout for done in restores), restores
-        self.start()
-        assert (b"data loss" in restores[0].stdout) == loses_records, restores[0]
+        self.erase()
+        self.start_empty("controller", "broker")
+        done = self.restore_running(*options)
+        assert done.returncode == 0 and (b"data loss" in done.stdout) == loses_records, done
         if loses_records:
             self.acknowledge_restore_losses()
         self.wait_until_healthy()
-        return restores[0].stdout.decode()
+        return done.stdout.decode()
 
     def wait_until_healthy(self):
         wait_until(lambda: self.execute("controller", "status").returncode == 0, "a healthy cluster", 120, 0.25)
@@ -434,6 +444,7 @@ def stored_bytes(objects):
 def test_the_size_of_the_store_follows_retention_and_compaction(objects, tmp_path):
     with BackupSite(tmp_path / "cluster", 9092, 1, {"tiered_store": objects}) as cluster:
         cluster.start_with_backup()
+        cluster.configure("backup.history.ms=3000")
         cluster.create_topic("events", 1, ["segment.bytes=1048576"])
         cluster.create_topic("table", 1, ["cleanup.policy=compact", "min.compaction.lag.ms=86400000"])
         cluster.produce("events", range(600))

@@ -153,24 +153,22 @@ def check_sandbox_and_crash(host):
 
 
 def check_backup_and_restore(deployment, targets):
-    """A topic that is newer than the backups is still there after every controller is lost."""
-    for host in targets:
-        deployment.follow("Back up the controllers", host)
-        deployment.follow(HEALTHY, host)
-    deployment.shell(targets[0], "millrace topic create newer")
+    """A topic that is newer than the backup is still there after every controller is lost."""
+    first = targets[0]
+    deployment.follow("Back up the controllers", first)
+    deployment.shell(first, "millrace topic create newer")
     for service in ("broker", "controller"):
         for host in targets:
             host.run(f"systemctl stop millrace-{service}")
     for host in targets:
-        host.run("rm -r /var/lib/millrace/controller")
+        host.run("rm -r /var/lib/millrace/controller; systemctl start millrace-controller")
         shutil.copy(host.directory / "root/var/lib/millrace/broker/metadata.image", deployment.packages / f"{host.number}.image")
-    shutil.copy(targets[-1].home / f"controller-{targets[-1].number}.tar.gz", deployment.packages / "newest.tar.gz")
-    collect = "mkdir images newest-backup; cp /packages/*.image images; tar -xzf /packages/newest.tar.gz -C newest-backup\n"
-    deployment.follow("All controllers are lost", *targets, between=collect)
+    deployment.shell(first, "mkdir images; cp /packages/*.image images")
+    deployment.follow("All controllers are lost", first)
     for host in targets:
-        host.run("systemctl start millrace-controller millrace-broker")
-    assert deployment.in_sync(targets[0]) == [[1, 2, 3]] * 3
-    deployment.shell(targets[0], "millrace topic describe newer")
+        host.run("systemctl start millrace-broker")
+    assert deployment.in_sync(first) == [[1, 2, 3]] * 3
+    deployment.shell(first, "millrace topic describe newer")
 
 
 @pytest.mark.timeout(900)

@@ -1,8 +1,7 @@
-"""Controllers restored from an older copy: brokers halt, and the procedure in docs/operate/backup.md brings the cluster back."""
+"""Controllers restored from an older copy: brokers halt, and `restore --data` brings the cluster back."""
 
 import contextlib
 import os
-import re
 import shutil
 import signal
 import subprocess
@@ -10,7 +9,7 @@ import subprocess
 import pytest
 
 import wire
-from cluster import ROOT, running_cluster, script, wait_until
+from cluster import running_cluster, script, wait_until
 from test_moves import create, metric, operate
 from wire import NONE, Connection, batch
 
@@ -67,20 +66,17 @@ def copy_images(cluster, directory):
 
 
 def restore(cluster, directory, number):
-    return run_documented(r"^ +(millrace restore .* --metadata .*)$", cluster, directory, number)
+    images = sorted(it.relative_to(directory) for it in directory.glob("images/*.image"))
+    return run_on_directory(cluster, directory, number, "restore", "--metadata", *images, "--offsets-from", "newest-backup", "--yes")
 
 
 def copy_survivor(cluster, directory, number):
-    return run_documented(r"`(millrace backup .* --to newest-backup)`", cluster, directory, number)
+    return run_on_directory(cluster, directory, number, "backup", "--to", "newest-backup")
 
 
-def run_documented(pattern, cluster, directory, number):
-    """Runs a command as the documentation prints it, on a controller's directory."""
-    (command,) = re.findall(pattern, (ROOT / "docs/operate/backup.md").read_text(), re.MULTILINE)
-    command = command.replace("/var/lib/millrace/controller", '"$CONTROLLER_DATA"')
-    path = f"{cluster.binary('millrace-controller').parent}:{os.environ['PATH']}"
-    environment = {**os.environ, "PATH": path, "CONTROLLER_DATA": str(cluster.data / f"controller-{number}")}
-    return subprocess.run(["sh", "-c", command], cwd=directory, env=environment, capture_output=True, text=True, timeout=60, check=False)
+def run_on_directory(cluster, directory, number, *arguments):
+    command = [cluster.binary("millrace"), *arguments, "--data", cluster.data / f"controller-{number}"]
+    return subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=60, check=False)
 
 
 def on_some_broker(cluster, request, what):

@@ -52,3 +52,9 @@ def test_growth_changes_only_the_remote_part(tmp_path):
     assert 8 < large["remote_megabytes"] / small["remote_megabytes"] < 12
     assert 0.8 < large["local_megabytes"] / small["local_megabytes"] < 1.2
     assert large["move_seconds"] > 0 and large["restart_seconds"] > 0
+
+
+def test_topics_are_restored_and_undeleted_whole(tmp_path):
+    runs = runs_of(tmp_path, "--only", "restore", "--only", "undelete", "--megabytes", 8, "--partitions", 2, "--deleted-partitions", 4)
+    assert runs["restore-load"]["seconds"] > 0
+    assert runs["undelete-large"]["local_megabytes"] > 4 * runs["undelete-small"]["local_megabytes"]

@@ -10,7 +10,7 @@ from driver.options import Parser, unique
 from driver.ratios import RATE, Ratio
 from driver.rounds import Run, Runs, interleaved
 from driver.servers import Kafka, Millrace
-from driver.suites import tiered_runs
+from driver.suites import restore_runs, tiered_runs, tiered_topics
 from driver.suites.base import Suite
 from driver.suites.tiered_topics import REMOTE_ONLY, TieredLab, fill_store
 from driver.warm_up import Loads
@@ -19,6 +19,8 @@ SERVERS = ["millrace", "kafka"]
 DELAY_MS, GROWTH_FACTOR = 50, 10
 # Kafka warms up on this share of the data.
 WARM_UP_DIVISOR = 4
+# A restore at the default rate outlasts the producers if it has this much for each of their seconds.
+RESTORED_MEGABYTES_PER_SECOND = 12
 READ_COLUMNS = {
     "MB/s": RATE,
     "CPU s/GB": "cpu_seconds_per_gigabyte",
@@ -48,6 +50,9 @@ COLUMNS = {
         "Peak memory MB": "peak_memory_megabytes",
         "CPU s/GB": "cpu_seconds_per_gigabyte",
     },
+    "restore": {"MB/s": RATE, "Seconds": "seconds"},
+    "restoring": {"p50 ms": "p50_ms", "p99 ms": "p99_ms", "p99.9 ms": "p999_ms", "MB/s produced": RATE},
+    "undelete": {"MB": "local_megabytes", "Seconds": "seconds"},
     "growth": {
         "Remote MB": "remote_megabytes",
         "Local MB": "local_megabytes",
@@ -63,6 +68,8 @@ RATIOS = [
     Ratio("latency-delayed", RATE, 0.7, other_workload="latency-direct"),
     Ratio("uploads-tiered", "p99_ms", 1.5, other_workload="uploads-untiered"),
     Ratio("backup-on", "p99_ms", 1.5, other_workload="backup-off"),
+    Ratio("restore-load", RATE, 0.8, other_workload="restore-read"),
+    Ratio("restoring-on", "p99_ms", 1.5, other_workload="restoring-off"),
     *(
         Ratio("growth-large", figure, 1.2, other_workload="growth-small")
         for figure in ("memory_megabytes", "peak_memory_megabytes", "restart_seconds", "move_seconds")
@@ -82,7 +89,7 @@ def directory(text: str) -> Path:
 
 class Tiering(Suite):
     """Measures tiered storage with a directory as the store: remote reads against Apache Kafka, reads from a slow store, producers'
-    latency during uploads and backups, and what ten times the remote data costs a broker."""
+    latency during uploads, backups and restores, undeletion, and what ten times the remote data costs a broker."""
 
     name = "tiering"
     lab_class = TieredLab
@@ -94,6 +101,7 @@ class Tiering(Suite):
         parser.rounds(5, warm_up_seconds=60)
         parser.number("--megabytes", 2000, "remote records of reads and latency; far more than the block cache", WARM_UP_DIVISOR)
         parser.number("--partitions", 8, "partitions of reads, latency, uploads and backup")
+        parser.number("--deleted-partitions", 1000, "partitions of undelete")
         parser.number("--seconds", 10, "duration of each run of uploads")
         parser.number("--megabytes-per-second", 30, "the producers' fixed rate in uploads and backup")
         parser.number("--backup-seconds", 20, "the backup's interval; each run of backup lasts two")
@@ -113,6 +121,7 @@ class Tiering(Suite):
 
     def run(self) -> None:
         benchmarks = {"reads": self.reads, "latency": self.latency, "uploads": self.uploads, "backup": self.backup, "growth": self.growth}
+        benchmarks |= {"restore": self.restore, "restoring": self.restoring, "undelete": self.undelete}
         for name in self.options.only:
             self.lab.delays_store = name == "latency"
             self.lab.limits_memory = name == "backup"
@@ -167,6 +176,42 @@ class Tiering(Suite):
                 return tiered_runs.produce_with_backup(server, self.lab.stores[server.port], case == "backup-on", self.options)
 
         self.alternate(["backup-off", "backup-on"], measure)
+
+    def millrace(self) -> Millrace:
+        server = self.lab.server("millrace")
+        assert isinstance(server, Millrace)
+        return server
+
+    def restore(self) -> None:
+        def measure(case: str) -> Run:
+            self.lab.cache_store(server)
+            return tiered_runs.read(server) if case == "restore-read" else restore_runs.measure_restore(server, at_ms)
+
+        self.fill("millrace")
+        server = self.millrace()
+        at_ms = restore_runs.start_backup(server, f"balancer.bytes.per.second={restore_runs.UNLIMITED_BYTES_PER_SECOND}")
+        self.alternate(["restore-read", "restore-load"], measure)
+
+    def restoring(self) -> None:
+        def measure(case: str) -> Run:
+            return restore_runs.produce_beside_restore(server, source, at_ms if case == "restoring-on" else None, self.options)
+
+        server = self.millrace()
+        server.use_topic(self.options.partitions, 1, {})
+        source = server.topic_name
+        tiered_topics.produce(server, RESTORED_MEGABYTES_PER_SECOND * (self.options.seconds + tiered_runs.LEAD_IN_SECONDS))
+        at_ms = restore_runs.start_backup(server)
+        # Otherwise the source would be deleted.
+        server.topic = None
+        server.use_topic(self.options.partitions, 1, {})
+        self.alternate(["restoring-off", "restoring-on"], measure)
+
+    def undelete(self) -> None:
+        server = self.millrace()
+        server.use_topic(self.options.deleted_partitions, 1, {})
+        for case, megabytes in (("undelete-small", 1), ("undelete-large", self.options.megabytes)):
+            tiered_topics.produce(server, megabytes)
+            self.alternate([case], lambda _: restore_runs.measure_undeletion(server))
 
     def growth(self) -> None:
         clusters = {}

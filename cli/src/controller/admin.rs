@@ -1,9 +1,9 @@
 //! Runs the commands that use the controllers, and prints their results.
 
 use super::args::{
-    AskArgs, BackupArgs, BalancerArgs, BalancerCommand, BrokersArgs, BrokersCommand,
-    ConfigsCommand, DeleteBackupArgs, FeaturesArgs, LossesArgs, MoveArgs, QuorumCommand,
-    ReassignArgs, ReplicasArgs, RestoreArgs, RestoreTopicArgs, TopicNames, UserCommand,
+    AskArgs, BalancerArgs, BalancerCommand, BrokersArgs, BrokersCommand, ConfigsCommand,
+    DeleteBackupArgs, FeaturesArgs, LossesArgs, MoveArgs, QuorumCommand, ReassignArgs,
+    ReplicasArgs, RestoreTopicArgs, TopicNames, UserCommand,
 };
 use super::deletions;
 use crate::output::{self, StdoutClosed};
@@ -34,19 +34,6 @@ pub(crate) fn on_runtime<T>(work: impl Future<Output = anyhow::Result<T>>) -> an
     runtime
         .context("cannot start the async runtime")?
         .block_on(work)
-}
-
-pub(super) async fn backup(args: BackupArgs) -> anyhow::Result<ExitCode> {
-    let done = controlplane::backup::backup(&args.data, &args.to).await?;
-    let object = json!({ "to": args.to.to_string_lossy(), "report": done });
-    Ok(report(args.json, &done, &object))
-}
-
-pub(super) async fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
-    let offsets_from = args.offsets_from.as_deref();
-    let done = controlplane::restore::restore(&args.data, &args.metadata, offsets_from).await?;
-    let object = json!({ "data": args.data.to_string_lossy(), "report": done });
-    Ok(report(args.json, &done, &object))
 }
 
 pub(super) async fn losses(args: LossesArgs) -> anyhow::Result<ExitCode> {
@@ -158,7 +145,7 @@ pub(super) async fn delete_backup(
 }
 
 /// Prints the result of a change that has succeeded.
-fn report(is_json: bool, text: &str, object: &Value) -> ExitCode {
+pub(super) fn report(is_json: bool, text: &str, object: &Value) -> ExitCode {
     show(Answer {
         text: match is_json {
             true => format!("{object:#}\n"),

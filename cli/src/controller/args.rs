@@ -10,6 +10,7 @@ use config_tables::balancer::Mode;
 use control_api::handshake::Party;
 use control_api::security::scram::{ITERATIONS_MAX, ITERATIONS_MIN, ScramMechanism};
 use controlplane::config::parse_node;
+use controlplane::operator::parse_restore_time;
 use dataplane::broker::object_store::StoreSettings;
 use process_support::parse::{self, Addresses, SECONDS};
 use std::path::PathBuf;
@@ -54,34 +55,54 @@ pub(crate) struct LossesArgs {
 }
 
 #[derive(Args)]
+pub(super) struct RunningControllers {
+    /// Addresses of the controllers
+    #[arg(long, env = "MILLRACE_CONTROLLERS", value_name = "HOST:PORT,...", value_parser = parse::addresses)]
+    pub(super) controllers: Vec<Addresses>,
+    #[command(flatten)]
+    pub(super) credentials: CredentialArgs,
+}
+
+#[derive(Args)]
 pub(crate) struct RestoreArgs {
-    /// Data directory of the controller
+    /// Restore one stopped controller in this data directory instead. Repeat the same command for each
     #[arg(long, value_name = "DIR", value_parser = parse::path())]
-    pub(super) data: PathBuf,
-    /// The metadata.image file of every broker. Give each controller the same files
+    pub(super) data: Option<PathBuf>,
+    /// The metadata.image file of every broker, or a file of `millrace backup`
     #[arg(long, value_name = "FILE", num_args = 1.., required_unless_present = "from_bucket", value_parser = parse::path())]
     pub(super) metadata: Vec<PathBuf>,
-    /// A copy of one controller's directory, whose committed offsets every controller gets. Required for several voters
-    #[arg(long, value_name = "DIR", value_parser = parse::path())]
+    /// Take the committed offsets from this file of `millrace backup`, or this copy of a controller's directory
+    #[arg(long, value_name = "PATH", value_parser = parse::path())]
     pub(super) offsets_from: Option<PathBuf>,
     /// Print JSON instead of text
     #[arg(long)]
     pub(super) json: bool,
+    #[command(flatten)]
+    pub(super) running: Box<RunningControllers>,
     #[command(flatten)]
     pub(super) bucket: Box<BucketArgs>,
 }
 
 #[derive(Args)]
 pub(super) struct BucketArgs {
-    /// Restore a cluster that has lost all its disks from the newest snapshot in its object store, onto a new controller
+    /// Restore a cluster that has lost all its disks from its object store
     #[arg(long, conflicts_with_all = ["metadata", "offsets_from"])]
     pub(super) from_bucket: bool,
     #[command(flatten)]
     pub(super) store: StoreSettings,
-    /// File with the lost cluster's secret, which decrypts its SCRAM users
-    #[arg(long, env = "MILLRACE_SECRET_FILE", value_name = "FILE", value_parser = parse::path())]
-    pub(super) secret_file: Option<PathBuf>,
-    /// Leave the SCRAM users out, because the secret is lost. Give it to every controller or to none
+    /// Restore the last backup before this time, in the forms of `topic restore --at`, and give up everything after it
+    #[arg(
+        long,
+        value_name = "TIME",
+        requires = "from_bucket",
+        allow_hyphen_values = true
+    )]
+    #[arg(value_parser = parse_restore_time)]
+    pub(super) at: Option<i64>,
+    /// How long to wait for the brokers to load their records, in seconds or with a unit. After a timeout they continue
+    #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = parse::duration(SECONDS, 1..=u64::from(u32::MAX)))]
+    pub(super) wait_seconds: u64,
+    /// Leave the SCRAM users out, because the secret that encrypts them is lost
     #[arg(long, requires = "from_bucket")]
     pub(super) without_users: bool,
     /// Take the store at once, without watching for two snapshot intervals whether the old cluster still runs
@@ -245,15 +266,17 @@ pub(super) struct TopicNames {
 
 #[derive(Args)]
 pub(crate) struct BackupArgs {
-    /// Data directory of the controller
+    /// Copy this data directory of a stopped controller instead
     #[arg(long, value_name = "DIR", value_parser = parse::path())]
-    pub(super) data: PathBuf,
-    /// The directory to create. It can replace the data directory as it is
-    #[arg(long, value_name = "DIR", value_parser = parse::path())]
+    pub(super) data: Option<PathBuf>,
+    /// The file to create, or with --data the directory
+    #[arg(long, value_name = "PATH", value_parser = parse::path())]
     pub(super) to: PathBuf,
     /// Print JSON instead of text
     #[arg(long)]
     pub(super) json: bool,
+    #[command(flatten)]
+    pub(super) running: RunningControllers,
 }
 
 #[derive(Args)]

@@ -1,16 +1,19 @@
-//! `restore --from-bucket`: restores one controller from the object store, and reports what the cluster gets back and what it does not.
+//! `restore --from-bucket`: restores the controllers from the object store, and reports what the
+//! cluster gets back and what it does not.
 
 use super::args::RestoreArgs;
 use super::store_owner::open_as_owner;
 use crate::confirm::Confirmation;
+use crate::output;
 use anyhow::Context;
 use chrono::{DateTime, SecondsFormat, Utc};
+use control_api::client::ControlClient;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use control_api::secret::Secret;
-use controlplane::operator::Answer;
+use controlplane::operator::{self, Answer};
 use controlplane::restore::snapshot::{Restored, Target};
-use dataplane::broker::restore::Snapshot;
+use dataplane::broker::restore::{BeforeHistory, Snapshot};
 use dataplane::io::objects::client::{StoreClient, StoreThreads};
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -19,20 +22,39 @@ use std::time::Duration;
 /// A real restore reads no larger backup in advance, because the brokers verify what they load.
 const VERIFIED_BYTES_MAX: u64 = 1 << 30;
 
+/// Controllers that are known to be new.
+enum Destination {
+    Running(Box<ControlClient>),
+    Stopped(Box<Target>),
+}
+
+impl Destination {
+    async fn open(restore: &RestoreArgs, image: &MetadataImage) -> anyhow::Result<Destination> {
+        let Some(data) = &restore.data else {
+            let client = restore.running.client()?;
+            operator::check_unformed(&client).await?;
+            return Ok(Destination::Running(Box::new(client)));
+        };
+        let target = Target::open(data).await?;
+        target.check(image)?;
+        Ok(Destination::Stopped(Box::new(target)))
+    }
+}
+
 pub(super) async fn run(
     restore: &RestoreArgs,
     confirmation: Confirmation,
 ) -> anyhow::Result<Answer> {
-    let data = &restore.data;
     let args = &restore.bucket;
     let config = args
         .store
         .resolve()?
         .context("--from-bucket needs --tiered-store")?;
     let failed = || format!("cannot restore from {config}");
+    let secret_file = restore.running.credentials.secret_file.as_deref();
     let secret = match args.without_users {
         true => None,
-        false => Some(Secret::load(args.secret_file.as_deref()).map_err(anyhow::Error::msg)?),
+        false => Some(Secret::load(secret_file).map_err(anyhow::Error::msg)?),
     };
     let options = args.store.upload_options()?;
     let store =
@@ -42,14 +64,19 @@ pub(super) async fn run(
     } else {
         VERIFIED_BYTES_MAX
     };
-    let reading = Snapshot::read_verified(&store, secret.as_ref(), bytes_max);
-    let mut snapshot = reading.await.with_context(failed)?;
+    let reading = Snapshot::read_verified(&store, secret.as_ref(), args.at, bytes_max);
+    let mut snapshot = reading.await.map_err(with_range).with_context(failed)?;
     let incomplete = snapshot.incomplete_partitions();
     if !args.dry_run {
-        let mut effect = format!(
-            "takes {config} from the old brokers, and replaces the metadata in {}",
-            data.display()
-        );
+        let place = match &restore.data {
+            Some(data) => format!("in {}", data.display()),
+            None => format!("of {}", restore.running.describe()),
+        };
+        let mut effect =
+            format!("takes {config} from the old brokers, and replaces the metadata {place}");
+        if args.at.is_some() {
+            effect += &format!(", giving up everything after {}", time(snapshot.taken_ms()));
+        }
         if !incomplete.is_empty() {
             effect += &format!(
                 ", although {} partitions may lack records",
@@ -60,11 +87,10 @@ pub(super) async fn run(
     }
     let target = match args.dry_run {
         true => None,
-        false => Some(Target::open(data).await?),
+        false => Some(Destination::open(restore, &snapshot.image).await?),
     };
     let mut restored_ms = Utc::now().timestamp_millis();
-    if let Some(target) = &target {
-        target.check(&snapshot.image)?;
+    if target.is_some() {
         let as_owner = open_as_owner(&config, &snapshot.image.cluster_id).with_context(failed)?;
         let store = as_owner.unwrap_or(store);
         let wait = Duration::from_millis(snapshot.wait_ms());
@@ -105,7 +131,14 @@ pub(super) async fn run(
         ));
     }
     lines.push(match target {
-        Some(target) => {
+        Some(Destination::Running(client)) => {
+            operator::form_restored(&client, &restored.into()).await?;
+            output::note("the controllers are restored; the brokers go on without this command");
+            let wait = Duration::from_secs(args.wait_seconds);
+            operator::wait_for_restore(&client, wait, output::note).await?;
+            "the cluster is restored".to_owned()
+        }
+        Some(Destination::Stopped(target)) => {
             target.install(restored).await?;
             let brokers = broker_ids(&snapshot.image);
             format!("next: restore the other controllers, start all of them, and start the brokers {brokers} with empty directories")
@@ -129,6 +162,17 @@ pub(super) async fn run(
         },
         healthy: !args.dry_run || snapshot.is_complete(),
     })
+}
+
+fn with_range(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref::<BeforeHistory>() {
+        Some(range) => anyhow::anyhow!(
+            "{error}, which reaches from {} to {}",
+            operator::format_time(range.start_ms),
+            operator::format_time(range.end_ms)
+        ),
+        None => error,
+    }
 }
 
 fn describe_kept(snapshot: &Snapshot, restored: &Restored) -> Vec<String> {
@@ -244,6 +288,8 @@ fn describe_lost(snapshot: &Snapshot, restored: &Restored) -> Vec<String> {
         let name = partition_name(image, *key);
         format!("the records that {name} had lost before; `millrace restore-topic` loads them")
     }));
+    let erased = snapshot.erased_topics.iter();
+    lost.extend(erased.map(|name| format!("topic {name}, which has been erased since")));
     if restored.lowered_offsets > 0 {
         let count = restored.lowered_offsets;
         lost.push(format!(

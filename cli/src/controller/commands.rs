@@ -7,7 +7,7 @@ use super::args::{
     DeleteBackupArgs, FeaturesArgs, LossesArgs, QuorumCommand, ReassignArgs, ReplicasArgs,
     RestoreArgs, RestoreTopicArgs,
 };
-use super::{bucket_restore, mirror};
+use super::{bucket_restore, mirror, quorum_restore};
 use crate::confirm::Confirmation;
 use crate::target::{Access, Identity, Sources};
 use anyhow::Result;
@@ -39,9 +39,9 @@ pub(crate) enum Command {
     /// List the partitions that may have lost acknowledged records, or acknowledge that
     #[command(alias = "loss")]
     Losses(Confirmed<LossesArgs>),
-    /// Copy and verify the data directory of a stopped controller
+    /// Back up the metadata and the committed offsets of the running controllers to a file
     Backup(BackupArgs),
-    /// Update a stopped controller with the brokers' newer metadata, or restore it from the object store
+    /// Form a cluster on empty controllers, from the brokers' metadata or from the object store
     Restore(Confirmed<RestoreArgs>),
     /// Bring back a deleted topic, or load the records that a topic has lost from the backup
     RestoreTopic(RestoreTopicArgs),
@@ -86,13 +86,11 @@ impl<T: Args> Confirmed<T> {
 pub(crate) fn run(command: Command, sources: &Sources) -> Result<ExitCode> {
     match command {
         Command::Mirror(command) => mirror::run(command, sources),
-        Command::Backup(args) => on_runtime(admin::backup(args)),
+        Command::Backup(args) => on_runtime(quorum_restore::backup(args)),
         Command::Restore(it) if it.args.bucket.from_bucket => {
             on_runtime(bucket_restore::run(&it.args, it.confirmation)).map(admin::show)
         }
-        Command::Restore(it) => on_runtime(admin::restore(it.confirm(&"this host", |it| {
-            Some(format!("replaces the metadata in {}", it.data.display()))
-        })?)),
+        Command::Restore(it) => on_runtime(quorum_restore::restore(it.args, it.confirmation)),
         Command::Status(mut it) => {
             check_target(&mut it.ask, sources, Access::Read)?;
             on_runtime(admin::status(it.ask, it.verbose))

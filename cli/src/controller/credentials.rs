@@ -10,7 +10,7 @@ use std::path::PathBuf;
 pub(crate) struct CredentialArgs {
     /// File with the cluster secret, the same on every server. Without a secret or TLS, only loopback addresses are allowed
     #[arg(long, env = "MILLRACE_SECRET_FILE", value_name = "FILE", value_parser = parse::path())]
-    secret_file: Option<PathBuf>,
+    pub(super) secret_file: Option<PathBuf>,
     /// PEM file with this process's certificate chain. Turns on mutual TLS for all connections to controllers
     #[arg(long, env = "MILLRACE_TLS_CERT", value_name = "FILE", value_parser = parse::path())]
     tls_cert: Option<PathBuf>,

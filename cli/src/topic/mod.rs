@@ -29,6 +29,8 @@ mod trim;
 
 use crate::client_options::ClientOptions;
 use crate::configs::{self, ConfigOptions};
+use crate::controller::topic_restore::{self, TopicRestoreArgs};
+use crate::output::Format;
 use crate::target::{Access, Sources};
 use clap::{Args, Subcommand};
 use kafka_client::configs::Resource;
@@ -73,6 +75,8 @@ enum Command {
     Delete(admin::Delete),
     /// Bring back a deleted topic with its records, its configs and its groups' offsets
     Undelete(deleted::Undelete),
+    /// Restore a topic to an earlier time from the continuous backup, with its configs and its groups' offsets
+    Restore(Box<TopicRestoreArgs>),
     /// Delete the oldest records of a topic
     #[command(aliases = ["delete-records", "trim-prefix"])]
     Trim(trim::Trim),
@@ -88,6 +92,10 @@ pub(crate) fn run(arguments: Arguments, sources: &Sources) -> anyhow::Result<()>
         Command::List { .. } | Command::Describe(_) | Command::DescribeStorage { .. } => {
             Access::Read
         }
+        Command::Restore(options) => {
+            let is_json = matches!(client.format(), Format::Json);
+            return topic_restore::run(options, is_json, sources);
+        }
         Command::Config { options, .. } => options.access(),
         Command::Consume(options) => options.access(),
         Command::Produce(_) => Access::Stream,
@@ -102,6 +110,7 @@ pub(crate) fn run(arguments: Arguments, sources: &Sources) -> anyhow::Result<()>
         access,
         async |client, cluster, format| match &command {
             Command::Create(options) => admin::create(client, cluster, options, format).await,
+            Command::Restore(_) => unreachable!("it needs no broker"),
             Command::List { deleted: true } => deleted::list(client, format).await,
             Command::Undelete(options) => deleted::undelete(client, cluster, options, format).await,
             Command::List { deleted: false } => inspect::list(client, format).await,

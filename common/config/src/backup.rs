@@ -1,8 +1,10 @@
 //! The cluster-wide configs of the continuous backup. Kafka has none of them.
 
+use crate::topic_config::broker_value;
 use std::collections::BTreeMap;
 
 pub const KEY_PREFIX: &str = "backup.";
+pub const HISTORY_MS: &str = "backup.history.ms";
 pub const INTERVAL_MS: &str = "backup.interval.ms";
 /// A restore sets it, and the brokers delete it when they have loaded every partition.
 pub const RESTORE_SEQUENCE: &str = "backup.restore.sequence";
@@ -16,6 +18,8 @@ const RESTORING_INTERVAL_MS: u64 = 20_000;
 pub struct BackupConfig {
     /// `None` if the backup is paused, or there is none.
     pub interval_ms: Option<u64>,
+    /// 0 if the backup keeps only its last cut.
+    pub history_ms: i64,
     /// Names the restore whose records are still being loaded.
     pub restore_sequence: Option<u64>,
 }
@@ -32,7 +36,10 @@ impl BackupConfig {
         };
         let restore_sequence = positive(RESTORE_SEQUENCE);
         let interval_ms = positive(INTERVAL_MS).map(|ms| ms.max(INTERVAL_MS_MIN));
+        let none = BTreeMap::new();
+        let history_ms = broker_value(configs.unwrap_or(&none), HISTORY_MS).parse();
         BackupConfig {
+            history_ms: history_ms.unwrap_or(0),
             interval_ms: interval_ms.or(restore_sequence.map(|_| RESTORING_INTERVAL_MS)),
             restore_sequence,
         }

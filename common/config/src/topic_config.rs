@@ -162,6 +162,8 @@ pub const TOPIC_KEYS: &[ConfigKey] = &[
 pub const BROKER_KEYS: &[ConfigKey] = &[
     boolean("auto.create.topics.enable", "true", None)
         .documented("Whether a Metadata request for an unknown topic creates the topic."),
+    long(crate::backup::HISTORY_MS, "86400000", 0, None)
+        .documented("How far back `millrace topic restore` reaches. The object store keeps removed records for this long."),
     long(crate::backup::INTERVAL_MS, "0", 0, None)
         .at_most(86_400_000)
         .documented("Time between two backups of all topics and offsets to the object store. 20000 keeps the backup less than a minute old. 0 pauses the backup, and `millrace delete-backup` deletes it."),
@@ -170,7 +172,7 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
     string(balancer::BROKER_STATE, "active", &["active", "maintenance", "decommission"], None)
         .documented("Per-broker only. In maintenance, the balancer gives the broker no replicas and never replaces its own. With decommission, it cordons and empties the broker."),
     long(balancer::BYTES_PER_SECOND, "10485760", 1, None)
-        .documented("Rate at which a broker sends, and at which it receives, the replicas that the balancer moves. Newly produced records do not count."),
+        .documented("Rate at which a broker sends, and at which it receives, the replicas that the balancer moves, and at which it loads a restored topic. Newly produced records do not count."),
     long(balancer::DELAY_MS, "60000", 0, None)
         .documented("Time that the balancer waits before it improves the balance, after a broker has come or gone and after a topic was created."),
     int(balancer::DISK_MAX_PERCENT, "80", 10, None)

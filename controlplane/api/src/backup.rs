@@ -5,6 +5,7 @@
 
 use crate::ids::{BrokerId, TopicId};
 use crate::message::NewTopic;
+use crate::offsets_export::ExportPage;
 use crate::tiering::ObjectId;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -13,6 +14,13 @@ use std::collections::BTreeMap;
 pub const LOST_TOPICS_MAX: usize = 1_000;
 /// A loaded partition's first leader epoch is so far above the last one of its source.
 pub const LOAD_EPOCH_MARGIN: i32 = 10_000;
+const TOPIC_NAME_BYTES_MAX: usize = 249;
+
+/// The name under which the replacement of a topic is loaded.
+pub fn replacement_name(name: &str) -> String {
+    let whole = format!("restoring.{name}");
+    whole.chars().take(TOPIC_NAME_BYTES_MAX).collect()
+}
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupImage {
@@ -34,6 +42,15 @@ pub struct BackupSummary {
     /// Without the lost copies.
     pub bytes: u64,
     pub lost: BTreeMap<TopicId, LostCopies>,
+    /// `None` if no earlier time can be restored.
+    pub history: Option<HistoryRange>,
+}
+
+/// The times of the first and the last cut that can be restored.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HistoryRange {
+    pub start_ms: i64,
+    pub end_ms: i64,
 }
 
 /// The copies of a topic's partitions that the backup keeps because their leaders lost records.
@@ -61,12 +78,15 @@ pub struct TopicLoad {
     pub source: TopicId,
     /// `None` for all. The others stay empty.
     pub partitions: Option<Vec<u32>>,
+    /// It gets the last cut before this time. `None` for lost or current copies.
+    pub at_ms: Option<i64>,
     /// `None` until the coordinator has chosen the copies.
     pub plan: Option<LoadPlan>,
+    pub loaded_partitions: u32,
     pub is_finished: bool,
 }
 
-#[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
 pub struct LoadPlan {
     /// Names the catalog of the new topic's partitions.
     pub object: ObjectId,
@@ -75,6 +95,40 @@ pub struct LoadPlan {
     pub lost_copies: u64,
     /// That of the oldest copy, or 0 if one is incomplete.
     pub recovery_point_ms: i64,
+    /// For a load with a time.
+    pub earlier: Option<EarlierTopic>,
+}
+
+/// The source of a load, as it was at the chosen cut.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct EarlierTopic {
+    /// The sequence number of the snapshot with that cut.
+    pub snapshot: u64,
+    /// 0 if it did not exist, or the history no longer has that time.
+    pub partitions: u32,
+    /// How many had not reached the cut.
+    pub behind_partitions: u32,
+    pub configs: BTreeMap<String, String>,
+    /// Whether some of its groups' offsets were lost, or exceed the controllers' limits.
+    pub lacks_offsets: bool,
+}
+
+/// Gives groups their offsets on a topic that is restored to an earlier time.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
+pub struct RestoredOffsets {
+    pub source: TopicId,
+    pub topic: TopicId,
+    /// The restored log ends, by the partition's number. No offset is set beyond them.
+    pub ends: Vec<i64>,
+    /// Offsets on the source at that time. `None` for its current ones.
+    pub earlier: Option<ExportPage>,
+    pub now_ms: i64,
+}
+
+impl RestoredOffsets {
+    pub fn end(&self, partition: u32) -> Option<i64> {
+        self.ends.get(partition as usize).copied()
+    }
 }
 
 /// What a stored snapshot has.
@@ -97,6 +151,7 @@ pub enum BackupChange {
         topic: NewTopic,
         source: TopicId,
         partitions: Option<Vec<u32>>,
+        at_ms: Option<i64>,
     },
     FinishLoad(TopicId),
     /// Every partition of a restored cluster is loaded.
@@ -108,6 +163,11 @@ pub enum BackupChange {
         broker: BrokerId,
         topic: TopicId,
         partition: u32,
+    },
+    /// So many partitions of an unfinished load are loaded.
+    ReportProgress {
+        topic: TopicId,
+        partitions: u32,
     },
 }
 

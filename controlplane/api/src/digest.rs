@@ -84,6 +84,7 @@ impl MetadataImage {
                 .keys()
                 .map(|group| self.group_configs_entry(group))),
             sum((self.default_min_isrs.keys()).map(|id| self.default_min_isr_entry(*id))),
+            sum(self.manual_topics.keys().map(|id| self.manual_entry(*id))),
             self.coordinator_entries(),
             self.producer_id_entry(),
             self.level_entry(),
@@ -119,6 +120,7 @@ impl MetadataImage {
                     topic_entries(topic).wrapping_add(self.name_entry(&topic.name))
                 });
                 let entries = entries.wrapping_add(self.default_min_isr_entry(*id));
+                let entries = entries.wrapping_add(self.manual_entry(*id));
                 entries.wrapping_add(sum(self.replica_states_of(*id).map(replica_state_entry)))
             }
             MetadataEvent::ReplicaStateChanged {
@@ -146,6 +148,7 @@ impl MetadataImage {
             MetadataEvent::TopicConfigsChanged { topic, .. } => {
                 self.topics.get(topic).map_or(0, topic_entry)
             }
+            MetadataEvent::ManualTopicSet { topic, .. } => self.manual_entry(*topic),
             MetadataEvent::DefaultMinIsrSet { topic, .. } => self.default_min_isr_entry(*topic),
             MetadataEvent::BrokerConfigsChanged { broker, .. } => {
                 self.broker_configs_entry(*broker)
@@ -261,6 +264,11 @@ impl MetadataImage {
     fn name_entry(&self, name: &str) -> u64 {
         let id = self.topic_ids.get(name);
         id.map_or(0, |id| Entry::of("name").text(name).bytes(&id.0).sum())
+    }
+
+    fn manual_entry(&self, topic: TopicId) -> u64 {
+        let known = self.manual_topics.get(&topic);
+        known.map_or(0, |()| Entry::of("manual").bytes(&topic.0).sum())
     }
 
     fn default_min_isr_entry(&self, topic: TopicId) -> u64 {

@@ -46,6 +46,9 @@ pub struct MetadataImage {
     /// The `min.insync.replicas` that applies where no config sets it, if that is not 1. It is fixed
     /// when the topic is created. Empty below [`Level::SAFE_DEFAULTS`].
     pub default_min_isrs: Map<TopicId, u32>,
+    /// The topics that the balancer leaves alone. They are here so that a restore keeps them. Empty
+    /// below [`Level::SAFE_DEFAULTS`].
+    pub manual_topics: Map<TopicId, ()>,
     /// Per broker; the key `None` holds the cluster-wide defaults (`""` in the Kafka protocol).
     pub broker_configs: BTreeMap<Option<BrokerId>, BTreeMap<String, String>>,
     /// By the group's name; only of groups for which something was set.
@@ -213,6 +216,10 @@ pub enum MetadataEvent {
         topic: TopicId,
         record: Option<Undeletion>,
     },
+    ManualTopicSet {
+        topic: TopicId,
+        is_manual: bool,
+    },
 }
 
 crate::formats! {
@@ -244,6 +251,7 @@ crate::formats! {
         110 BackupChanged(BackupImage),
         111 RetainedTopicChanged { topic: TopicId, record: Option<RetainedTopic> },
         112 UndeletionChanged { topic: TopicId, record: Option<Undeletion> },
+        113 ManualTopicSet { topic: TopicId, is_manual: bool },
     }
 }
 
@@ -296,6 +304,7 @@ impl MetadataImage {
                     self.topics.remove(id);
                 }
                 self.default_min_isrs.remove(id);
+                self.manual_topics.remove(id);
                 let states = self.replica_states_of(*id).map(|(key, _)| *key);
                 for key in states.collect::<Vec<_>>() {
                     self.replica_states.remove(&key);
@@ -327,6 +336,13 @@ impl MetadataImage {
             MetadataEvent::TopicConfigsChanged { topic, configs } => {
                 if let Some(topic) = self.topics.get_mut(topic) {
                     topic.configs = configs.clone();
+                }
+            }
+            MetadataEvent::ManualTopicSet { topic, is_manual } => {
+                if *is_manual {
+                    self.manual_topics.insert(*topic, ());
+                } else {
+                    self.manual_topics.remove(topic);
                 }
             }
             MetadataEvent::DefaultMinIsrSet { topic, min_isr } => {

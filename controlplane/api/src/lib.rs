@@ -34,6 +34,7 @@ pub mod offsets_export;
 pub mod offsets_topic;
 pub mod owners;
 pub mod partitions;
+pub mod quorum_backup;
 pub mod recovery;
 pub mod registration;
 pub mod replica_health;

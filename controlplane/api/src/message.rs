@@ -24,6 +24,7 @@ use crate::mirror::MirrorStatus;
 use crate::offsets_export::ExportPage;
 use crate::offsets_topic::ChangedOffsets;
 use crate::partitions::{ElectionRefusal, InSyncRefusal, OngoingReassignment, ReassignmentRefusal};
+use crate::quorum_backup::StatePart;
 use crate::recovery::{EpochOutcome, PartitionRecovery};
 pub use crate::registration::{BrokerDisk, BrokerRegistration};
 use crate::replica_health::PartitionHealth;
@@ -98,6 +99,7 @@ pub enum Response {
     OffsetPage(OffsetPage),
     ExportBegun,
     ExportPage(ExportPage),
+    StatePart(StatePart),
     SharesChanged(Vec<ShareOutcome>),
     Shares(Vec<ShareSummary>),
     ChangedOffsets(ChangedOffsets),
@@ -196,6 +198,7 @@ crate::formats! {
         178 OffsetPage(OffsetPage),
         130 ExportBegun,
         131 ExportPage(ExportPage),
+        132 StatePart(StatePart),
         179 SharesChanged(Vec<ShareOutcome>),
         180 Shares(Vec<ShareSummary>),
         181 ChangedOffsets(ChangedOffsets),

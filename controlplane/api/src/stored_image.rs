@@ -36,6 +36,7 @@ const BACKUP: SectionId = SectionId::new(20, 1);
 const DEFAULT_MIN_ISRS: SectionId = SectionId::new(18, 1);
 const RETAINED_TOPICS: SectionId = SectionId::new(21, 1);
 const UNDELETIONS: SectionId = SectionId::new(22, 1);
+const MANUAL_TOPICS: SectionId = SectionId::new(23, 1);
 
 crate::sectioned! { MetadataImage: 120 was [1 below 6: ImageV1, 2 below 9: ImageV2] }
 
@@ -74,6 +75,7 @@ impl Sectioned for MetadataImage {
         sections.put(DEFAULT_MIN_ISRS, &self.default_min_isrs);
         sections.put(RETAINED_TOPICS, &self.retained_topics);
         sections.put(UNDELETIONS, &self.undeletions);
+        sections.put(MANUAL_TOPICS, &self.manual_topics);
     }
 
     fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
@@ -117,6 +119,7 @@ impl Sectioned for MetadataImage {
             backup: sections.take(BACKUP)?,
             retained_topics: sections.take(RETAINED_TOPICS)?,
             undeletions: sections.take(UNDELETIONS)?,
+            manual_topics: sections.take(MANUAL_TOPICS)?,
             ..parts.into()
         })
     }

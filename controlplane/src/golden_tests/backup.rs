@@ -3,8 +3,8 @@
 use super::values::{TOPIC, registered};
 use crate::command::MetaCommand;
 use control_api::backup::{
-    BackupChange, BackupDeletion, BackupImage, BackupReport, BackupSummary, LoadPlan, LostCopies,
-    TopicLoad,
+    BackupChange, BackupDeletion, BackupImage, BackupReport, BackupSummary, EarlierTopic,
+    HistoryRange, LoadPlan, LostCopies, TopicLoad,
 };
 use control_api::failures::FailureKind;
 use control_api::ids::TopicId;
@@ -14,15 +14,26 @@ use control_api::replica_state::ReplicaState;
 use control_api::tiering::ObjectId;
 
 const NEW_TOPIC: TopicId = TopicId([5; 16]);
-const PLAN: LoadPlan = LoadPlan {
-    object: ObjectId {
-        sequence: 27,
-        random: 0x0123_4567_89ab_cdef,
-    },
-    bytes: 9_000,
-    lost_copies: 1,
-    recovery_point_ms: 1_700_000_000_000,
-};
+
+fn plan() -> LoadPlan {
+    let earlier = EarlierTopic {
+        snapshot: 20,
+        partitions: 2,
+        behind_partitions: 1,
+        configs: [("cleanup.policy".to_owned(), "compact".to_owned())].into(),
+        lacks_offsets: true,
+    };
+    LoadPlan {
+        object: ObjectId {
+            sequence: 27,
+            random: 0x0123_4567_89ab_cdef,
+        },
+        bytes: 9_000,
+        lost_copies: 1,
+        recovery_point_ms: 1_700_000_000_000,
+        earlier: Some(earlier),
+    }
+}
 
 fn summary() -> BackupSummary {
     let lost = LostCopies {
@@ -35,6 +46,10 @@ fn summary() -> BackupSummary {
         partitions: 3,
         bytes: 70_000,
         lost: [(TOPIC, lost)].into(),
+        history: Some(HistoryRange {
+            start_ms: 1_699_999_000_000,
+            end_ms: 1_700_000_001_100,
+        }),
     }
 }
 
@@ -50,7 +65,7 @@ fn report() -> BackupChange {
         sequence: 27,
         index: 90,
         summary: Some(summary()),
-        plans: [(NEW_TOPIC, PLAN)].into(),
+        plans: [(NEW_TOPIC, plan())].into(),
     })
 }
 
@@ -70,7 +85,9 @@ pub(super) fn event() -> MetadataEvent {
     let load = TopicLoad {
         source: TOPIC,
         partitions: Some(vec![1]),
-        plan: Some(PLAN),
+        at_ms: Some(1_700_000_000_500),
+        plan: Some(plan()),
+        loaded_partitions: 1,
         is_finished: true,
     };
     MetadataEvent::BackupChanged(BackupImage {
@@ -82,7 +99,7 @@ pub(super) fn event() -> MetadataEvent {
 }
 
 /// Those that [`command`] lacks, by their names.
-pub(super) fn changes() -> [(&'static str, BackupChange); 5] {
+pub(super) fn changes() -> [(&'static str, BackupChange); 6] {
     let topic = NewTopic {
         name: "rescued".to_owned(),
         id: NEW_TOPIC,
@@ -95,6 +112,11 @@ pub(super) fn changes() -> [(&'static str, BackupChange); 5] {
         topic,
         source: TOPIC,
         partitions: Some(vec![1]),
+        at_ms: Some(1_700_000_000_500),
+    };
+    let progress = BackupChange::ReportProgress {
+        topic: NEW_TOPIC,
+        partitions: 1,
     };
     let loss = BackupChange::RecordLoss {
         broker: registered().id,
@@ -107,6 +129,7 @@ pub(super) fn changes() -> [(&'static str, BackupChange); 5] {
         ("FinishLoad", BackupChange::FinishLoad(NEW_TOPIC)),
         ("FinishRestore", BackupChange::FinishRestore { sequence: 9 }),
         ("RecordLoss", loss),
+        ("ReportProgress", progress),
     ]
 }
 

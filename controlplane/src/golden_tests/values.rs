@@ -455,6 +455,7 @@ pub(super) fn image() -> MetadataImage {
         topics: Map::from_iter([(TOPIC, topic())]),
         topic_ids: Map::from_iter([(text("orders"), TOPIC)]),
         default_min_isrs: Map::default(),
+        manual_topics: Map::default(),
         broker_configs: BTreeMap::from([(Some(BROKER), configs()), (None, configs())]),
         group_configs: Map::default(),
         coordinators: vec![coordinator()],

@@ -16,6 +16,7 @@ mod name_reuse;
 mod offsets;
 mod partitions;
 mod pruning;
+mod quorum_backup;
 mod reports;
 mod reuse_waits;
 mod security;
@@ -40,6 +41,7 @@ use control_api::calls::{QuorumProgress, Reply};
 use control_api::frame::{META_GROUP, OFFSETS_GROUP};
 use control_api::level::Levels;
 use control_api::message::{ControlError, QuorumChange, QuorumStatus, RaftGroupStatus, Response};
+use control_api::quorum_backup::RestoreStep;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -80,6 +82,10 @@ pub trait Backend {
     /// To the other controllers, by node id.
     fn round_trips(&self) -> BTreeMap<u64, Duration>;
     fn init_quorum(&self) -> impl Future<Output = Result<QuorumProgress, ControlError>>;
+    fn restore_quorum(
+        &self,
+        step: RestoreStep,
+    ) -> impl Future<Output = Result<QuorumProgress, ControlError>>;
     fn change_quorum(
         &self,
         group: RaftGroup,
@@ -144,6 +150,12 @@ impl Default for PageLimits {
     }
 }
 
+/// An encoded state, until its last part has been read or another read begins.
+struct PinnedState {
+    token: u64,
+    bytes: Vec<u8>,
+}
+
 /// The state that Raft does not replicate.
 pub struct HandlerState {
     config: HandlerConfig,
@@ -154,6 +166,7 @@ pub struct HandlerState {
     failures: Mutex<reports::Failures>,
     mirror_reports: Mutex<reports::MirrorReports>,
     pinned_export: Mutex<Option<PinnedExport>>,
+    pinned_state: Mutex<Option<PinnedState>>,
     reported_owners: Mutex<ReportedOwners>,
     pending_growth: PendingGrowth,
     offset_changes: Arc<Mutex<ChangeTracker>>,
@@ -172,6 +185,7 @@ impl HandlerState {
             failures: Mutex::default(),
             mirror_reports: Mutex::default(),
             pinned_export: Mutex::default(),
+            pinned_state: Mutex::default(),
             reported_owners: Mutex::default(),
             pending_growth: PendingGrowth::default(),
             offset_changes: Arc::default(),

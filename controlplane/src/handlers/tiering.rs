@@ -1,13 +1,13 @@
 //! The calls of tiered storage.
 
 use super::{Backend, Handlers, RaftGroup};
-use crate::command::MetaCommand;
+use crate::command::{MetaCommand, OffsetsCommand};
 use crate::offsets::pinned_export::{self, PinnedExport};
 use crate::offsets::{OffsetsState, export};
 use crate::proposal;
 use control_api::calls::{
     BeginExport, ChangeBackup, ChangeTiers, ExportOffsets, Handler, Outcome, ReadExport,
-    RenewStoreClaim,
+    RenewStoreClaim, RestoreOffsets,
 };
 use control_api::message::ControlError;
 use control_api::offsets_export::ExportBegun;
@@ -36,6 +36,13 @@ impl<B: Backend> Handler<ChangeBackup> for Handlers<B> {
         self.0.require_leader(RaftGroup::Meta)?;
         let change = (self.0).meta(|state| proposal::backup_change(state.image(), change))?;
         self.change_meta(MetaCommand::ChangeBackup(change)).await
+    }
+}
+
+impl<B: Backend> Handler<RestoreOffsets> for Handlers<B> {
+    async fn handle(&self, RestoreOffsets(offsets): RestoreOffsets) -> Outcome<RestoreOffsets> {
+        self.change_offsets_at_level(OffsetsCommand::RestoreOffsets(offsets))
+            .await
     }
 }
 

@@ -15,7 +15,10 @@ impl<B: Backend> Handler<CreateTopics> for Handlers<B> {
         self.require_serving_level()?;
         let (topics, refused) = (self.0).meta(|state| proposal::topics(state.image(), call.topics));
         let (topics, in_use) = self.0.meta(|state| {
-            let check = |new: NewTopic| self.check_name_reuse(state, &new.name).map(|()| new);
+            let check = |new: NewTopic| {
+                self.check_not_being_replaced(state, &new.name)?;
+                self.check_name_reuse(state, &new.name).map(|()| new)
+            };
             proposal::sort(topics.into_iter().map(check))
         });
         if in_use

@@ -23,11 +23,14 @@ pub(super) fn apply(change: &mut Change, wanted: &BackupChange) -> Result<(), Co
             topic,
             source,
             partitions,
+            at_ms,
         } => {
             let load = TopicLoad {
                 source: *source,
                 partitions: partitions.clone(),
+                at_ms: *at_ms,
                 plan: None,
+                loaded_partitions: 0,
                 is_finished: false,
             };
             begin_load(change, &mut backup, topic, load)?;
@@ -35,6 +38,11 @@ pub(super) fn apply(change: &mut Change, wanted: &BackupChange) -> Result<(), Co
         BackupChange::FinishLoad(topic) => {
             if let Some(load) = backup.loads.get_mut(topic) {
                 load.is_finished = true;
+            }
+        }
+        BackupChange::ReportProgress { topic, partitions } => {
+            if let Some(load) = backup.loads.get_mut(topic) {
+                load.loaded_partitions = *partitions;
             }
         }
         BackupChange::FinishRestore { sequence } => finish_restore(change, *sequence),
@@ -89,7 +97,7 @@ fn accept_report(backup: &mut BackupImage, report: &BackupReport) {
     backup.deletions.retain(|(index, _)| *index > report.index);
     for (topic, plan) in &report.plans {
         if let Some(load) = backup.loads.get_mut(topic) {
-            load.plan = Some(*plan);
+            load.plan = Some(plan.clone());
         }
     }
 }
@@ -127,7 +135,10 @@ fn begin_load(
     if backup.unfinished_loads().count() >= REQUESTS_MAX {
         return refuse("too many topics are being loaded; wait for one of them");
     }
-    let source = change.image.topics.get(&load.source);
+    let deleted = change.image.retained_topics.get(&load.source);
+    let deleted = deleted.filter(|_| load.at_ms.is_some());
+    let live = change.image.topics.get(&load.source);
+    let source = live.or(deleted.map(|it| &it.record));
     let source = source.ok_or(ControlError::UnknownTopic)?;
     let raised =
         |it: &PartitionRecord| LeaderEpoch(it.leader_epoch.0.saturating_add(LOAD_EPOCH_MARGIN));

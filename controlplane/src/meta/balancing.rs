@@ -77,6 +77,16 @@ pub(super) fn reassign(
 pub(super) fn mark_manual(change: &mut Change, topic: TopicId) {
     if change.image.feature_level >= Level::BALANCING {
         change.unpublished.manual_topics.insert(topic);
+        publish_manual(change, topic);
+    }
+}
+
+pub(super) fn publish_manual(change: &mut Change, topic: TopicId) {
+    let is_manual = change.unpublished.manual_topics.contains(&topic);
+    if change.image.feature_level >= Level::SAFE_DEFAULTS
+        && change.image.manual_topics.contains_key(&topic) != is_manual
+    {
+        change.push(MetadataEvent::ManualTopicSet { topic, is_manual });
     }
 }
 
@@ -92,6 +102,7 @@ pub(super) fn set_manual(
     if is_manual {
         mark_manual(change, topic);
     }
+    publish_manual(change, topic);
     Ok(())
 }
 

@@ -86,7 +86,10 @@ impl MetaState {
             partition_count: topics.map(|topic| topic.partitions.len()).sum(),
             security_bytes: SecurityBytes::of(&image.security),
             elections: Elections::default(),
-            unpublished: Unpublished::default(),
+            unpublished: Unpublished {
+                manual_topics: image.manual_topics.keys().copied().collect(),
+                ..Unpublished::default()
+            },
             integrity: Integrity::default(),
             image,
         }
@@ -545,6 +548,7 @@ impl Change<'_> {
             | MetadataEvent::DeletedTopicChanged { .. }
             | MetadataEvent::RetainedTopicChanged { .. }
             | MetadataEvent::UndeletionChanged { .. }
+            | MetadataEvent::ManualTopicSet { .. }
             | MetadataEvent::MirrorChanged { .. }
             | MetadataEvent::MirroredTopicChanged { .. }
             | MetadataEvent::GroupConfigsChanged { .. } => return 0,
@@ -582,6 +586,9 @@ fn raise(change: &mut Change, level: Level) -> Result<(), ControlError> {
         reports::begin(change);
     }
     replica_state::publish_all(change);
+    for topic in change.unpublished.manual_topics.clone() {
+        balancing::publish_manual(change, topic);
+    }
     if current < Level::BALANCING && level >= Level::BALANCING {
         balancing::note_upgrade(change);
     }

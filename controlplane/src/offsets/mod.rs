@@ -19,6 +19,7 @@ mod members;
 pub(crate) mod ownership;
 mod packed;
 pub(crate) mod pinned_export;
+mod restored;
 mod roster;
 mod share;
 mod staged;
@@ -176,6 +177,9 @@ impl OffsetsState {
                     .iter()
                     .map(|it| self.change_charged(&it.group, |state| state.shares.apply(it)));
                 Response::SharesChanged(outcomes.collect())
+            }
+            OffsetsCommand::RestoreOffsets(offsets) => {
+                Response::Done(vec![self.restore_offsets(offsets)])
             }
             OffsetsCommand::PruneIds(pruning) => {
                 (self.transactions.packed.prune(pruning) as u64).into_response()

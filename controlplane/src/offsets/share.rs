@@ -304,6 +304,10 @@ impl ShareStore {
         store
     }
 
+    pub(super) fn has(&self, group: &str, partition: PartitionId) -> bool {
+        self.entry(group, partition).is_some()
+    }
+
     fn entry(&self, group: &str, partition: PartitionId) -> Option<&Entry> {
         self.groups.get(group)?.get(&partition)
     }

@@ -4,9 +4,10 @@ use super::answers::{Answer, Form};
 use super::health::{some, topic_name};
 use super::partition_health::Findings;
 use super::time::format_time;
-use super::waiting::{ASK_TIME_MAX, metadata};
+use super::waiting::{ASK_TIME_MAX, metadata, whole_metadata};
 use anyhow::{Context, bail, ensure};
 use config_tables::backup::{BackupConfig, INTERVAL_MS};
+use config_tables::balancer::BYTES_PER_SECOND;
 use control_api::backup::{BackupChange, BackupDeletion, BackupSummary, LoadPlan};
 use control_api::calls::{ChangeBackup, DeleteTopics, DescribeReplicaHealth, DescribeStorage};
 use control_api::client::ControlClient;
@@ -16,6 +17,8 @@ use control_api::level::Level;
 use control_api::message::NewTopic;
 use control_api::storage_health::LossCause;
 use serde_json::json;
+use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -159,23 +162,18 @@ pub(super) async fn load_topic(
     let id = match image.topic(new_name) {
         Some(topic) if is_loading(topic.id) => topic.id,
         Some(_) => bail!("topic {new_name} exists; choose another name with --as"),
-        None => begin_load(client, source, request).await?,
+        None => {
+            let from = LoadSource::Latest(request.partitions.clone());
+            begin_load(client, source, new_name, from).await?
+        }
     };
-    let is_done = |image: &MetadataImage| image.backup.unfinished_load(id).is_none();
-    let image = wait_for(client, request.wait, "the load", is_done).await?;
-    ensure!(image.topics.contains_key(&id), "{new_name} was deleted");
-    let plan = image.backup.loads.get(&id).and_then(|it| it.plan);
-    let plan = plan.context("the load has ended, but its result is no longer known")?;
+    let plan = await_load(client, id, request.wait, &|_| ()).await?;
     if plan.bytes == 0 {
         let deletion = DeleteTopics { topics: vec![id] };
         client.call(deletion, ASK_TIME_MAX).await?;
         bail!("the backup has no records of it");
     }
-    let losses = client.call(DescribeStorage, ASK_TIME_MAX).await?.losses;
-    let gaps = losses
-        .iter()
-        .filter(|(topic, _, loss)| *topic == id && loss.cause == LossCause::IncompleteBackup);
-    let gaps = gaps.count();
+    let gaps = count_gaps(client, id).await?;
     let partitions = source.partitions.len();
     let object = json!({
         "topic": new_name,
@@ -187,32 +185,54 @@ pub(super) async fn load_topic(
     Ok(Answer {
         text: match form {
             Form::Json => format!("{object:#}\n"),
-            Form::Table => describe_load(new_name, partitions, plan, gaps),
+            Form::Table => describe_load(new_name, partitions, &plan, gaps),
         },
         healthy: gaps == 0,
     })
 }
 
-async fn begin_load(
-    client: &ControlClient,
-    source: &TopicRecord,
-    request: &TopicRestoreRequest<'_>,
-) -> anyhow::Result<TopicId> {
-    let count = source.partitions.len();
-    let mut numbers = request.partitions.iter().flatten();
-    if let Some(number) = numbers.find(|it| **it as usize >= count) {
-        bail!("it has no partition {number}");
-    }
-    // Retention would delete old records before anybody has read them.
-    let mut configs = source.configs.clone();
+/// Which copies a new topic gets.
+pub(super) enum LoadSource {
+    /// The lost or current ones of these partitions. `None` for all.
+    Latest(Option<Vec<u32>>),
+    /// Those of the last cut before this time.
+    Earlier(i64),
+}
+
+/// For a loaded topic. Retention would delete old records before anybody has read them.
+pub(super) fn keeping_configs(mut configs: BTreeMap<String, String>) -> BTreeMap<String, String> {
     configs.retain(|name, _| !name.starts_with("remote.") && !name.starts_with("local.retention."));
+    configs.remove("deletion.protection");
     for name in ["retention.ms", "retention.bytes"] {
         configs.insert(name.to_owned(), "-1".to_owned());
+    }
+    configs
+}
+
+pub(super) async fn begin_load(
+    client: &ControlClient,
+    source: &TopicRecord,
+    name: &str,
+    from: LoadSource,
+) -> anyhow::Result<TopicId> {
+    let mut configs = keeping_configs(source.configs.clone());
+    let (partitions, at_ms) = match from {
+        LoadSource::Latest(partitions) => (partitions, None),
+        LoadSource::Earlier(at_ms) => {
+            // Turning compaction on may have been the mistake.
+            configs.insert("cleanup.policy".to_owned(), "delete".to_owned());
+            (None, Some(at_ms))
+        }
+    };
+    let count = source.partitions.len();
+    let mut numbers = partitions.iter().flatten();
+    if let Some(number) = numbers.find(|it| **it as usize >= count) {
+        bail!("it has no partition {number}");
     }
     // A reassignment adds replicas for a while.
     let replicas = source.partitions.iter().map(|it| it.replicas.len()).min();
     let topic = NewTopic {
-        name: request.new_name.to_owned(),
+        name: name.to_owned(),
         id: TopicId::random(rand::random),
         partitions: i32::try_from(count)?,
         replication_factor: i16::try_from(replicas.unwrap_or(1))?,
@@ -223,13 +243,52 @@ async fn begin_load(
     let change = BackupChange::BeginLoad {
         topic,
         source: source.id,
-        partitions: request.partitions.clone(),
+        partitions,
+        at_ms,
     };
     client.call(ChangeBackup(change), ASK_TIME_MAX).await?;
     Ok(id)
 }
 
-fn describe_load(name: &str, partitions: usize, plan: LoadPlan, gaps: usize) -> String {
+/// `progress` gets a line whenever the load has advanced.
+pub(super) async fn await_load(
+    client: &ControlClient,
+    id: TopicId,
+    wait: Duration,
+    progress: &impl Fn(&str),
+) -> anyhow::Result<LoadPlan> {
+    let shown = Cell::new(None);
+    let is_done = |image: &MetadataImage| {
+        let known = image.backup.unfinished_load(id).zip(image.topics.get(&id));
+        if let Some((load, topic)) = known
+            && let Some(plan) = &load.plan
+            && shown.replace(Some(load.loaded_partitions)) != Some(load.loaded_partitions)
+        {
+            progress(&format!(
+                "loading {} into {} at the rate of {BYTES_PER_SECOND}: {} of {} partitions done",
+                size(plan.bytes),
+                topic.name,
+                load.loaded_partitions,
+                topic.partitions.len()
+            ));
+        }
+        known.is_none()
+    };
+    wait_for(client, wait, "the load", is_done).await?;
+    let image = whole_metadata(client).await?;
+    ensure!(image.is_live_or_retained(id), "the new topic was deleted");
+    let plan = image.backup.loads.get(&id).and_then(|it| it.plan.clone());
+    plan.context("the load has ended, but its result is no longer known")
+}
+
+/// How many partitions of a loaded topic have found an object missing or corrupt.
+pub(super) async fn count_gaps(client: &ControlClient, id: TopicId) -> anyhow::Result<usize> {
+    let mut losses = client.call(DescribeStorage, ASK_TIME_MAX).await?.losses;
+    losses.retain(|(topic, _, loss)| *topic == id && loss.cause == LossCause::IncompleteBackup);
+    Ok(losses.len())
+}
+
+fn describe_load(name: &str, partitions: usize, plan: &LoadPlan, gaps: usize) -> String {
     let mut text = format!(
         "restored topic {name} with {partitions} partitions from the backup ({}, {}); its retention is unlimited\n",
         size(plan.bytes),
@@ -253,12 +312,11 @@ async fn wait_for(
     wait: Duration,
     what: &str,
     is_done: impl Fn(&MetadataImage) -> bool,
-) -> anyhow::Result<MetadataImage> {
+) -> anyhow::Result<()> {
     let deadline = Instant::now() + wait;
     loop {
-        let image = metadata(client).await?;
-        if is_done(&image) {
-            return Ok(image);
+        if is_done(&metadata(client).await?) {
+            return Ok(());
         }
         ensure!(
             Instant::now() < deadline,
@@ -308,7 +366,7 @@ fn config(image: &MetadataImage) -> BackupConfig {
     BackupConfig::resolve(image.broker_configs.get(&None))
 }
 
-fn summary(image: &MetadataImage) -> anyhow::Result<&BackupSummary> {
+pub(super) fn summary(image: &MetadataImage) -> anyhow::Result<&BackupSummary> {
     let needed = Level::SAFE_DEFAULTS;
     ensure!(
         image.feature_level >= needed,
@@ -325,7 +383,7 @@ pub(super) fn describe_point(recovery_point_ms: i64) -> String {
     }
 }
 
-fn size(bytes: u64) -> String {
+pub(super) fn size(bytes: u64) -> String {
     format!("{} MiB", bytes.div_ceil(1 << 20))
 }
 

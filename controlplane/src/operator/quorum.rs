@@ -86,7 +86,7 @@ pub async fn init_quorum(client: &ControlClient, time: Duration) -> anyhow::Resu
     repeat_until_done(client, InitQuorum, deadline).await
 }
 
-async fn repeat_until_done(
+pub(super) async fn repeat_until_done(
     client: &ControlClient,
     call: impl Call<Reply = QuorumProgress> + Clone,
     deadline: Instant,

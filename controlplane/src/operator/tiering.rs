@@ -2,6 +2,7 @@
 
 use super::answers::{Answer, Answers, Form, TIME_MAX, newest};
 use super::backup::{self, TopicRestoreRequest};
+use super::time::format_time;
 use super::waiting::{ASK_TIME_MAX, metadata};
 use anyhow::{Context, bail};
 use config_tables::backup::BackupConfig;
@@ -41,6 +42,10 @@ impl StoreSummary {
         })
     }
 
+    fn history_start_ms(&self) -> Option<i64> {
+        Some(self.backup.as_ref()?.history?.start_ms)
+    }
+
     pub(super) fn json(&self) -> Value {
         let point_ms = self.backup.as_ref().map(|it| it.recovery_point_ms);
         json!({
@@ -49,6 +54,7 @@ impl StoreSummary {
             "tiered_bytes": self.state.tiered_bytes,
             "backup_interval_ms": self.backup_interval_ms,
             "backup_recovery_point_ms": point_ms.filter(|ms| *ms > 0),
+            "backup_history_start_ms": self.history_start_ms(),
             "backup_bytes": self.backup.as_ref().map(|it| it.bytes),
         })
     }
@@ -61,6 +67,9 @@ impl StoreSummary {
         };
         if let Some(summary) = &self.backup {
             backup += &format!(", {}", backup::describe_point(summary.recovery_point_ms));
+        }
+        if let Some(ms) = self.history_start_ms() {
+            backup += &format!(", history from {}", format_time(ms));
         }
         format!(
             "object store at snapshot {}: {} tiered partitions with {} MiB, continuous backup {backup}\n",

@@ -2,7 +2,7 @@
 //!
 //! A misread time rewinds a group or deletes a whole log, so the parser never guesses a unit.
 
-use chrono::{DateTime, FixedOffset, NaiveDate, NaiveTime, SecondsFormat};
+use chrono::{DateTime, Days, FixedOffset, Local, NaiveDate, NaiveTime, SecondsFormat, TimeZone};
 use kafka_client::clock::wall_clock_ms;
 use process_support::parse::{self, MILLISECONDS};
 use std::ops::Range;
@@ -31,6 +31,22 @@ pub fn parse_past_time(text: &str) -> Result<i64, String> {
         ));
     }
     Ok(time_ms)
+}
+
+/// Like [`parse_past_time`], and also the last time that this host's clock showed a time of day.
+pub fn parse_restore_time(text: &str) -> Result<i64, String> {
+    match text.trim().parse() {
+        Ok(time) => last_occurrence(time, &Local::now()),
+        Err(_) => parse_past_time(text),
+    }
+}
+
+fn last_occurrence<Z: TimeZone>(time: NaiveTime, now: &DateTime<Z>) -> Result<i64, String> {
+    let days_ago = Days::new((time > now.time()).into());
+    let local = (now.date_naive() - days_ago).and_time(time);
+    let found = local.and_local_timezone(now.timezone()).single();
+    let ambiguous = "the clocks were changed at this time; add its date and its zone";
+    Ok(found.ok_or(ambiguous)?.timestamp_millis())
 }
 
 /// Formats Unix milliseconds as RFC 3339, in UTC.
@@ -129,4 +145,17 @@ fn explain_number(text: &str) -> String {
 fn compact_date(digits: &str) -> Option<NaiveDate> {
     let date = NaiveDate::parse_from_str(digits.get(..8)?, "%Y%m%d").ok()?;
     (digits.starts_with("20") && matches!(digits.len(), 8 | 10 | 12 | 14)).then_some(date)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_of_day_is_the_last_one_in_the_zone_of_the_host() {
+        let now = DateTime::parse_from_rfc3339("2027-01-08T10:30:00+02:00").unwrap();
+        let at = |text: &str| format_time(last_occurrence(text.parse().unwrap(), &now).unwrap());
+        assert_eq!(at("10:00"), "2027-01-08T08:00:00Z");
+        assert_eq!(at("10:30:01"), "2027-01-07T08:30:01Z");
+    }
 }

@@ -1,14 +1,19 @@
 //! What commands share that wait for the cluster: current metadata, and a line of progress.
 
+use crate::meta::MetaState;
+use crate::raft::machine::Machine;
 use anyhow::{Context, bail};
-use control_api::calls::{MetadataIndex, Status};
+use control_api::calls::{MetadataIndex, ReadState, Status};
 use control_api::client::ControlClient;
+use control_api::frame::META_GROUP;
 use control_api::image::MetadataImage;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// A leader is there by then if there is to be one.
 pub(super) const ASK_TIME_MAX: Duration = Duration::from_secs(5);
+/// For encoding the largest state, and for one part of it on a slow link.
+const PART_TIME_MAX: Duration = Duration::from_secs(120);
 /// Between two looks at how far it has come.
 pub(super) const LOOK_PAUSE: Duration = Duration::from_millis(250);
 
@@ -29,6 +34,31 @@ pub(super) async fn metadata(client: &ControlClient) -> anyhow::Result<MetadataI
         sleep(LOOK_PAUSE).await;
     }
     bail!("the controller that responded has stale metadata: try again");
+}
+
+/// Unlike [`metadata`], it has the deleted topics and the mirrors. It needs feature level 12.
+pub(super) async fn whole_metadata(client: &ControlClient) -> anyhow::Result<MetadataImage> {
+    let state = MetaState::from_bytes(&read_state(client, META_GROUP).await?)?;
+    Ok(state.image().clone())
+}
+
+/// The encoded state of a Raft group, with all that was committed until now.
+pub(super) async fn read_state(client: &ControlClient, group: u8) -> anyhow::Result<Vec<u8>> {
+    let token = rand::random();
+    let mut bytes = Vec::new();
+    loop {
+        let call = ReadState {
+            group,
+            token,
+            position: bytes.len() as u64,
+        };
+        let part = client.call(call, PART_TIME_MAX).await;
+        let part = part.context("cannot read the controllers' state")?;
+        bytes.extend(&part.bytes);
+        if part.bytes.is_empty() || bytes.len() as u64 >= part.total_bytes {
+            return Ok(bytes);
+        }
+    }
 }
 
 pub(super) fn how_far(done: usize, total: usize, took: Duration) -> String {

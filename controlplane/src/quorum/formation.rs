@@ -66,6 +66,14 @@ pub(crate) async fn init(node: &Node) -> Result<QuorumProgress, ControlError> {
         let reason = "the controllers have no leader yet".to_owned();
         return Ok(QuorumProgress::Pending(reason));
     }
+    require_first(node)?;
+    let reason = form_cluster(node, Formation::OnRequest).await.err();
+    let reason = reason.unwrap_or_else(|| "the cluster is being formed".to_owned());
+    Ok(QuorumProgress::Pending(reason))
+}
+
+/// Sends the caller on to the node that forms the cluster.
+pub(super) fn require_first(node: &Node) -> Result<(), ControlError> {
     let Some((first, address)) = node.config.peers.0.first_key_value() else {
         let text = "this controller has --join, so it cannot form a cluster";
         return Err(ControlError::InvalidRequest(text.to_owned()));
@@ -74,9 +82,7 @@ pub(crate) async fn init(node: &Node) -> Result<QuorumProgress, ControlError> {
         let leader = Some(address.clone());
         return Err(ControlError::NotLeader { leader });
     }
-    let reason = form_cluster(node, Formation::OnRequest).await.err();
-    let reason = reason.unwrap_or_else(|| "the cluster is being formed".to_owned());
-    Ok(QuorumProgress::Pending(reason))
+    Ok(())
 }
 
 /// Forms both groups together, so that a peer that stops just afterwards holds up neither.
@@ -99,7 +105,7 @@ async fn form_offsets(node: &Node, formation: Formation) -> Result<(), String> {
 }
 
 /// The members that a new cluster would have, or why there must not be one now.
-async fn ask_all(
+pub(super) async fn ask_all(
     node: &Node,
     group: u8,
     formation: Formation,

@@ -4,6 +4,7 @@
 use super::digest::Digests;
 use super::snapshot::SnapshotStore;
 use super::types::{Applied, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use super::wire::WireLogId;
 use crate::clock::wall_clock_ms;
 use crate::history::History;
 use crate::meta::Elections;
@@ -16,7 +17,8 @@ use control_api::level::{ClusterLevel, Level};
 use control_api::message::Response;
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
-use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use openraft::{BasicNode, EntryPayload, OptionalSend, RaftSnapshotBuilder};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
@@ -249,6 +251,23 @@ impl<M: Machine> Decoded<M> {
 pub(crate) fn read_state<M: Machine>(bytes: &[u8]) -> io::Result<M> {
     let (state, _) = Digests::unseal(bytes, 0)?;
     M::from_bytes(state).map_err(io::Error::other)
+}
+
+/// The snapshot with which a restored group begins. All `members` vote.
+pub(crate) fn first_snapshot<M: Machine>(
+    at: Position,
+    state: &M,
+    members: BTreeMap<u64, BasicNode>,
+) -> Snapshot {
+    let Position { term, index } = at;
+    let id = Some(LogId::from(WireLogId { term, index }));
+    Snapshot {
+        meta: SnapshotMeta {
+            last_log_id: id,
+            last_membership: StoredMembership::new(id, members.into()),
+        },
+        snapshot: Digests::default().seal(state.to_bytes()).into(),
+    }
 }
 
 /// What openraft drives.

@@ -101,9 +101,9 @@ fn raise(mut image: MetadataImage) -> Option<MetadataImage> {
             image.replica_states.insert(*key, state);
         }
     }
-    // Nor do they know which topics were assigned manually.
+    // Below feature level 12, the image does not say which topics were assigned manually.
     let mode = BalancerConfig::resolve(image.broker_configs.get(&None)).mode;
-    if image.feature_level >= Level::BALANCING && mode == Mode::On {
+    if (Level::BALANCING..Level::SAFE_DEFAULTS).contains(&image.feature_level) && mode == Mode::On {
         let configs = image.broker_configs.entry(None).or_default();
         configs.insert(MODE.to_owned(), Mode::Plan.name().to_owned());
     }

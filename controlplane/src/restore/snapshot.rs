@@ -1,8 +1,9 @@
-//! `millrace restore --from-bucket`: makes both states of a stopped controller from a snapshot in the object store.
+//! `millrace restore --from-bucket`: makes both states of the controllers from a snapshot in the object store.
 //!
 //! The result depends on the snapshot alone, so every controller gets the same states at the same log position.
 
 use super::image::with_margins;
+use crate::backup_file::QuorumStates;
 use crate::data::DataDirectory;
 use crate::meta::MetaState;
 use crate::offsets::{OffsetsState, export};
@@ -70,6 +71,15 @@ impl Restored {
             meta: MetaState::restored(with_margins(image)?, incomplete),
             lowered_offsets,
         })
+    }
+}
+
+impl From<Restored> for QuorumStates {
+    fn from(restored: Restored) -> Self {
+        QuorumStates {
+            meta: restored.meta,
+            offsets: restored.offsets,
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use std::ops::Range;
 use anyhow::{Context, bail, ensure};
 use config_tables::backup::RESTORE_SEQUENCE;
 use control_api::ids::TopicId;
-use control_api::image::MetadataImage;
+use control_api::image::{MetadataEvent, MetadataImage};
 use control_api::offsets_export::ExportPage;
 use control_api::secret::Secret;
 use control_api::share::PartitionId;
@@ -22,6 +22,7 @@ use crate::log::remote::snapshot::{
 };
 use crate::log::remote::store::corrupt;
 use crate::messages::catalog::{BackupNames, Catalog};
+use crate::messages::history::{self, Point};
 
 const REQUESTS_IN_FLIGHT: usize = 32;
 /// A running cluster makes a claim within two intervals and this.
@@ -43,8 +44,12 @@ pub struct Snapshot {
     pub corrupt_objects: BTreeSet<String>,
     /// Whether the objects were read, and not only listed.
     pub is_verified: bool,
+    /// The names of the topics that `image` lacks, because they were erased after its time.
+    pub erased_topics: Vec<String>,
     catalog: Option<Catalog>,
     claim: StoredClaim,
+    /// Whether the operator has asked for its time.
+    is_chosen: bool,
     /// That of the newest claim in the store.
     last_sequence: u64,
 }
@@ -62,16 +67,13 @@ impl Snapshot {
     /// Reads the newest one whose objects are all there, or else the newest of those that lack the
     /// fewest. Without a secret, it leaves the users out.
     pub async fn read(store: &dyn ObjectStore, secret: Option<&Secret>) -> anyhow::Result<Self> {
-        let cluster = read_owner(store).await?;
-        let cluster = cluster.context(
-            "it has no object `owner`; check the bucket and the prefix, or write the cluster id into that object if it was deleted",
-        )?;
+        let cluster = read_cluster(store).await?;
         let sequences = claim_sequences(store, &cluster).await?;
         let check = ObjectCheck::new(store);
         let mut skipped = Vec::new();
         let mut best: Option<Snapshot> = None;
         for sequence in sequences.iter().rev() {
-            let mut parts = match read_parts(store, &cluster, *sequence).await {
+            let parts = match read_parts(store, &cluster, *sequence).await {
                 Err(error) if is_lost(&error) => {
                     skipped.push(error);
                     continue;
@@ -92,22 +94,10 @@ impl Snapshot {
                             .is_some_and(|it| it.recovery_point_ms() > 0))
             };
             if best.as_ref().is_none_or(is_better) {
-                secret.map_or(Ok(()), |secret| parts.stored.decrypt_users(secret))?;
-                let image = parts.stored.image;
                 best = Some(Snapshot {
-                    missing_users: parts
-                        .stored
-                        .users
-                        .saturating_sub(image.security.users.len()),
-                    image,
-                    offsets: parts.offsets,
                     skipped: skipped.clone(),
                     missing_objects,
-                    corrupt_objects: BTreeSet::new(),
-                    is_verified: false,
-                    catalog: parts.catalog,
-                    claim: parts.claim,
-                    last_sequence: sequences[sequences.len() - 1],
+                    ..Snapshot::new(parts, secret, sequences[sequences.len() - 1])?
                 });
             }
             if missing == 0 {
@@ -125,17 +115,93 @@ impl Snapshot {
         Ok(snapshot)
     }
 
-    /// As [`Snapshot::read`]. If the records take at most `bytes_max`, it also reads them all, and
+    fn new(mut parts: Parts, secret: Option<&Secret>, last_sequence: u64) -> anyhow::Result<Self> {
+        secret.map_or(Ok(()), |secret| parts.stored.decrypt_users(secret))?;
+        let image = parts.stored.image;
+        Ok(Snapshot {
+            missing_users: (parts.stored.users).saturating_sub(image.security.users.len()),
+            image,
+            offsets: parts.offsets,
+            skipped: Vec::new(),
+            missing_objects: BTreeMap::new(),
+            corrupt_objects: BTreeSet::new(),
+            is_verified: false,
+            erased_topics: Vec::new(),
+            catalog: parts.catalog,
+            claim: parts.claim,
+            is_chosen: false,
+            last_sequence,
+        })
+    }
+
+    /// Reads the one with the last cut before this time, from the backup's history.
+    pub async fn read_at(
+        store: &dyn ObjectStore,
+        secret: Option<&Secret>,
+        at_ms: i64,
+    ) -> anyhow::Result<Self> {
+        let cluster = read_cluster(store).await?;
+        let sequences = claim_sequences(store, &cluster).await?;
+        let last_sequence = *sequences.last().context("it has no snapshot")?;
+        let last = read_parts(store, &cluster, last_sequence).await?;
+        let last_claim = last.claim;
+        // A restore that has not run yet does not hide the times after its own.
+        let mut newest = last;
+        for sequence in sequences.iter().rev().skip(1) {
+            if newest.claim.restored_ms.is_none() {
+                break;
+            }
+            newest = read_parts(store, &cluster, *sequence).await?;
+        }
+        let mut catalog = newest.catalog.take().context("it has no backup")?;
+        catalog.add_own_point(newest.claim.snapshot);
+        let read_point = |point: Point| {
+            let claim = StoredClaim {
+                snapshot: point.snapshot_id(),
+                restored_ms: None,
+                ..last_claim
+            };
+            let is_taken = last_claim.snapshot == claim.snapshot;
+            read_snapshot(store, &cluster, if is_taken { last_claim } else { claim })
+        };
+        let read_history = async |point| match read_point(point).await {
+            Err(error) if is_lost(&error) => Ok(None),
+            parts => parts.map(|it| it.catalog.map(|it| it.history)),
+        };
+        let first = catalog
+            .history
+            .first()
+            .context("its backup has no history")?;
+        let point = history::find(&catalog.history, at_ms, read_history).await?;
+        let point = point.ok_or(BeforeHistory {
+            start_ms: first.end_ms,
+            end_ms: catalog.cut_end_ms,
+        })?;
+        let mut snapshot = Snapshot::new(read_point(point).await?, secret, last_sequence)?;
+        snapshot.is_chosen = true;
+        snapshot.erased_topics = drop_erased(&mut snapshot.image, &newest.stored.image);
+        let check = ObjectCheck::new(store);
+        let missing = check.missing(&snapshot.image, snapshot.catalog.as_ref());
+        snapshot.missing_objects = missing.await?;
+        Ok(snapshot)
+    }
+
+    /// As [`Snapshot::read`], or with a time as [`Snapshot::read_at`].
+    /// If the records take at most `bytes_max`, it also reads them all, and
     /// counts the corrupt objects as missing.
     pub async fn read_verified(
         store: &dyn ObjectStore,
         secret: Option<&Secret>,
+        at_ms: Option<i64>,
         bytes_max: u64,
     ) -> anyhow::Result<Self> {
         let check = ObjectCheck::reading(store);
         let mut attempts = 0;
         loop {
-            let mut snapshot = Snapshot::read(store, secret).await?;
+            let mut snapshot = match at_ms {
+                Some(at_ms) => Snapshot::read_at(store, secret, at_ms).await?,
+                None => Snapshot::read(store, secret).await?,
+            };
             if snapshot.bytes() > bytes_max {
                 return Ok(snapshot);
             }
@@ -203,7 +269,8 @@ impl Snapshot {
     fn is_outdated(&self) -> bool {
         let is_takeover =
             self.claim.restored_ms.is_some() && self.claim.claim.sequence == self.last_sequence;
-        self.claim.snapshot.id.sequence + u64::from(is_takeover) < self.last_sequence
+        let sequence = self.claim.snapshot.id.sequence + u64::from(is_takeover);
+        !self.is_chosen && sequence < self.last_sequence
     }
 
     /// `None` if the cluster had no backup.
@@ -257,6 +324,16 @@ impl Snapshot {
     pub fn recovery_point_ms(&self) -> Option<i64> {
         let point_ms = self.catalog.as_ref()?.recovery_point_ms();
         (point_ms > 0 && self.missing_objects.is_empty()).then_some(point_ms)
+    }
+
+    /// Its sequence number, and the first time for which [`Snapshot::read_at`] returns it. `None` if
+    /// it is no point of the history.
+    pub fn point(&self) -> Option<(u64, i64)> {
+        let mut catalog = self.catalog.clone()?;
+        catalog.add_own_point(self.claim.snapshot);
+        let last = catalog.history.pop();
+        let own = last.filter(|it| it.snapshot == self.claim.snapshot.id)?;
+        Some((own.snapshot.sequence, own.end_ms))
     }
 
     /// The time of its metadata.
@@ -345,6 +422,57 @@ struct Parts {
     catalog: Option<Catalog>,
 }
 
+/// A time that the backup's history does not reach back to.
+#[derive(Debug, thiserror::Error)]
+#[error("the time is before the backup's history")]
+pub struct BeforeHistory {
+    pub start_ms: i64,
+    pub end_ms: i64,
+}
+
+async fn read_cluster(store: &dyn ObjectStore) -> anyhow::Result<String> {
+    read_owner(store).await?.context(
+        "it has no object `owner`; check the bucket and the prefix, or write the cluster id into that object if it was deleted",
+    )
+}
+
+/// Removes the topics that were purged, or whose retention has ended, by the time of `newest`. The
+/// store no longer has their objects. Returns the names of those that were live.
+fn drop_erased(image: &mut MetadataImage, newest: &MetadataImage) -> Vec<String> {
+    let is_erased = |id: &&TopicId| !newest.is_live_or_retained(**id);
+    let live = Vec::from_iter(image.topics.keys().filter(is_erased).copied());
+    let names = live
+        .iter()
+        .map(|id| image.topics[id].name.clone())
+        .collect();
+    let mut events = Vec::new();
+    let deleted = image.restorable_topics().map(|(id, ..)| id);
+    let deleted = deleted.filter(|id| is_erased(&id) && !newest.deleted_topics.contains_key(id));
+    for topic in live.into_iter().chain(deleted) {
+        events.extend([
+            MetadataEvent::TopicDeleted(topic),
+            MetadataEvent::MirroredTopicChanged {
+                topic,
+                record: None,
+            },
+            MetadataEvent::RetainedTopicChanged {
+                topic,
+                record: None,
+            },
+            MetadataEvent::DeletedTopicChanged {
+                topic,
+                record: None,
+            },
+            MetadataEvent::UndeletionChanged {
+                topic,
+                record: None,
+            },
+        ]);
+    }
+    image.apply(image.position(), &events);
+    names
+}
+
 /// In ascending order.
 async fn claim_sequences(store: &dyn ObjectStore, cluster: &str) -> Result<Vec<u64>, StoreError> {
     let names = store.list(claims_directory(cluster)).await?;
@@ -359,6 +487,14 @@ async fn read_parts(
     sequence: u64,
 ) -> Result<Parts, StoreError> {
     let claim = get(store, claim_name(cluster, sequence), StoredClaim::decode).await?;
+    read_snapshot(store, cluster, claim).await
+}
+
+async fn read_snapshot(
+    store: &dyn ObjectStore,
+    cluster: &str,
+    claim: StoredClaim,
+) -> Result<Parts, StoreError> {
     let name = |part| claim.snapshot.part_name(cluster, part);
     let mut stored = get(store, name(0), StoredImage::decode).await?;
     let pages =

@@ -65,6 +65,7 @@ pub(super) fn check_event(ours: &MetadataImage, event: &MetadataEvent) -> Checke
         | MetadataEvent::DeletedTopicChanged { .. }
         | MetadataEvent::RetainedTopicChanged { .. }
         | MetadataEvent::UndeletionChanged { .. }
+        | MetadataEvent::ManualTopicSet { .. }
         | MetadataEvent::MirrorChanged { .. }
         | MetadataEvent::MirroredTopicChanged { .. }
         | MetadataEvent::GroupConfigsChanged { .. } => Ok(()),

@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context;
+use control_api::backup::EarlierTopic;
 use control_api::codec;
 use control_api::ids::TopicId;
 use control_api::level::Level;
@@ -18,7 +19,9 @@ use control_api::share::PartitionId;
 use control_api::tiering::{ObjectId, RemoteLog};
 use rkyv::{Archive, Deserialize, Serialize};
 
+use super::history::{self, Point};
 use crate::log::remote::format::Directory;
+use crate::log::remote::snapshot::SnapshotId;
 
 /// A generation is a claim's sequence number, followed by this many random bits.
 pub(crate) const GENERATION_RANDOM_BITS: u32 = 20;
@@ -34,6 +37,10 @@ pub(crate) struct Catalog {
     pub(crate) loads: BTreeMap<TopicId, Load>,
     /// It reflects the requests and the damage that the metadata shows up to this index.
     pub(crate) metadata_index: u64,
+    /// The last cut has nothing that happened after this time. 0 if it is to be no point.
+    pub(crate) cut_end_ms: i64,
+    /// Earlier snapshots that can be restored, the oldest first.
+    pub(crate) history: Vec<Point>,
 }
 
 control_api::formats! { struct Catalog: 127 was [1 below 12: CatalogV1] }
@@ -75,7 +82,7 @@ pub(crate) struct LostCopy {
 }
 
 /// The copies that a new topic gets. Their objects stay until it is loaded.
-#[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq)]
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 pub(crate) struct Load {
     pub(crate) source: TopicId,
     pub(crate) plan: ObjectId,
@@ -83,6 +90,9 @@ pub(crate) struct Load {
     pub(crate) cut: CutId,
     /// By the partition's number.
     pub(crate) entries: BTreeMap<u32, Entry>,
+    /// For a load with a time: the remote tiers that preceded those copies.
+    pub(crate) tiers: BTreeMap<u32, RemoteLog>,
+    pub(crate) earlier: Option<EarlierTopic>,
 }
 
 /// The default is before all cuts.
@@ -157,6 +167,21 @@ impl Catalog {
     pub(crate) fn recovery_point_ms(&self) -> i64 {
         let times = self.partitions.values().map(|it| it.as_of.taken_ms);
         times.fold(self.cut.taken_ms, i64::min)
+    }
+
+    /// Adds the snapshot that has this catalog to its history, if the cut is that snapshot's own.
+    /// The history begins once the first copy is complete.
+    pub(crate) fn add_own_point(&mut self, snapshot: SnapshotId) {
+        let has_begun = !self.history.is_empty() || self.recovery_point_ms() > 0;
+        if snapshot.id.sequence == self.cut.sequence && self.cut_end_ms > 0 && has_begun {
+            self.history.push(Point {
+                snapshot: snapshot.id,
+                offset_pages: snapshot.offset_pages,
+                taken_ms: snapshot.taken_ms,
+                end_ms: self.cut_end_ms,
+            });
+            history::thin(&mut self.history);
+        }
     }
 
     /// Each with the number of its partition.
@@ -353,7 +378,16 @@ mod tests {
             plan: OBJECT,
             cut,
             entries: [(2, entry)].into(),
+            tiers: [(2, RemoteLog::default())].into(),
+            earlier: Some(EarlierTopic::default()),
         };
+        catalog.cut_end_ms = cut.taken_ms + 9;
+        catalog.history.push(Point {
+            snapshot: OBJECT,
+            offset_pages: 2,
+            taken_ms: cut.taken_ms - 20_000,
+            end_ms: cut.taken_ms - 19_990,
+        });
         catalog.loads.insert(loaded, load);
         catalog.metadata_index = 90;
         check_golden(2, Level::SAFE_DEFAULTS, &catalog);

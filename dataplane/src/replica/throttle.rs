@@ -10,8 +10,9 @@
 //! among the brokers that lead its throttled replicas outside the ISR, which each of them reads from the metadata. Replicas in the ISR are
 //! never throttled.
 //!
-//! A replica that the balancer adds, and that no such throttle names, gets `balancer.bytes.per.second` on both sides from separate
-//! buckets. Records that are produced meanwhile do not count, so the move ends at any produce rate.
+//! A replica that the balancer adds, or of a topic that is being loaded from the backup, gets
+//! `balancer.bytes.per.second` on both sides from separate buckets, unless such a throttle names it.
+//! Records that are produced meanwhile do not count, so the move ends at any produce rate.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -127,7 +128,9 @@ impl Throttle {
         let rates = self.operator_rates(shard, key);
         let image = shard.image();
         let state = image.replica_state(key.topic, key.partition as u32);
-        match rates == Rates::default() && state.is_some_and(|it| self.is_moved_here(it)) {
+        let is_loaded = image.backup.unfinished_load(key.topic).is_some();
+        let is_moved = is_loaded || state.is_some_and(|it| self.is_moved_here(it));
+        match rates == Rates::default() && is_moved {
             true => self.balancer_rates(&image),
             false => rates,
         }
@@ -149,6 +152,12 @@ impl Throttle {
             let partitions = &image.topics.get(topic)?.partitions;
             partitions.get(*number as usize)?.leader
         });
+        let loads = image.backup.unfinished_loads();
+        let loaded = loads.filter_map(|(topic, _)| image.topics.get(topic));
+        let loaded = loaded.flat_map(|it| &it.partitions).filter(|it| {
+            it.replicas.contains(&self.follower) && !it.in_sync.contains(&self.follower)
+        });
+        let leaders = leaders.chain(loaded.filter_map(|it| it.leader));
         let leaders = leaders.collect::<BTreeSet<_>>().len().max(1) as u64;
         let rate = BalancerConfig::resolve(image.broker_configs.get(&None)).bytes_per_second;
         let rates = Rates(

@@ -7,6 +7,7 @@ use config_tables::backup::BackupConfig;
 use control_api::failures::FailureKind;
 use control_api::ids::{BrokerId, LeaderEpoch};
 use control_api::image::MetadataImage;
+use control_api::level::Level;
 use futures::channel::{mpsc, oneshot};
 use futures::future::join_all;
 
@@ -62,6 +63,20 @@ pub(crate) struct RestoreLoads {
 
 pub(crate) fn backup_config(image: &MetadataImage) -> BackupConfig {
     BackupConfig::resolve(image.broker_configs.get(&None))
+}
+
+/// Whether new cuts become points of the backup's history.
+pub(crate) fn extends_history(image: &MetadataImage) -> bool {
+    let config = backup_config(image);
+    image.feature_level >= Level::SAFE_DEFAULTS
+        && config.interval_ms.is_some()
+        && config.history_ms > 0
+}
+
+/// Whether the backup's coordinator deletes the dead objects of remote tiers, and not their leaders.
+pub(crate) fn has_history(image: &MetadataImage) -> bool {
+    let summary = image.backup.summary.as_ref();
+    extends_history(image) || summary.is_some_and(|it| it.history.is_some())
 }
 
 /// Whether a new leader of the partition must first load it from the backup.

@@ -128,6 +128,7 @@ impl Changed {
             | MetadataEvent::DeletedTopicChanged { .. }
             | MetadataEvent::RetainedTopicChanged { .. }
             | MetadataEvent::UndeletionChanged { .. }
+            | MetadataEvent::ManualTopicSet { .. }
             | MetadataEvent::MirrorChanged { .. }
             | MetadataEvent::GroupConfigsChanged { .. } => return,
         };

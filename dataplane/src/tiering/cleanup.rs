@@ -19,6 +19,8 @@ pub(super) struct Cleanup<I: Io> {
     context: Rc<TieringContext<I>>,
     ownership: Rc<Ownership<I>>,
     is_running: Cell<bool>,
+    /// The ends of what the last listing of the snapshots could delete, before and after the history.
+    cleared: Cell<Option<[u64; 2]>>,
 }
 
 /// The sequence numbers that decide which snapshots stay.
@@ -27,6 +29,8 @@ pub(super) struct Kept {
     pub(super) newest: u64,
     /// That of the backup's last cut, whose committed offsets a paused backup restores.
     pub(super) cut: u64,
+    /// That of the oldest point. The snapshots from there to the cut are the backup's history.
+    pub(super) history_start: Option<u64>,
 }
 
 impl<I: Io> Cleanup<I> {
@@ -35,6 +39,7 @@ impl<I: Io> Cleanup<I> {
             context,
             ownership,
             is_running: Cell::new(false),
+            cleared: Cell::default(),
         })
     }
 
@@ -64,18 +69,34 @@ impl<I: Io> Cleanup<I> {
         Ok(self.ownership.ensure_owner(&cluster).await?)
     }
 
-    /// Keeps the newest `count` claims and snapshots, and those of the cut.
+    /// Keeps the newest `count` claims and snapshots, those of the cut, and the history.
     pub(super) async fn keep_only(&self, kept: Kept, count: u64) -> Result<(), StoreError> {
-        let store = &self.context.partitions.remote.store;
         let cluster = self.context.with_image(|image| image.cluster_id.clone());
         let first = (kept.newest + 1).saturating_sub(count);
-        for directory in [claims_directory(&cluster), snapshots_directory(&cluster)] {
-            let mut names = store.list(directory.clone()).await?;
-            names.retain(|it| parse_sequence(it).is_some_and(|it| it < first && it != kept.cut));
-            if !names.is_empty() {
-                let old = names.iter().map(|name| format!("{directory}/{name}"));
-                store.delete(old.collect()).await?;
-            }
+        let is_old = |sequence| sequence < first && sequence != kept.cut;
+        self.delete(claims_directory(&cluster), is_old).await?;
+        let history = kept.history_start.unwrap_or(kept.cut)..=kept.cut;
+        // A day's snapshots take several requests to list, and their start moves in large steps.
+        let ends = [first.min(*history.start()), first.saturating_sub(kept.cut)];
+        if kept.history_start.is_none() || self.cleared.get() != Some(ends) {
+            let is_dead = |sequence| sequence < first && !history.contains(&sequence);
+            self.delete(snapshots_directory(&cluster), is_dead).await?;
+            self.cleared.set(Some(ends));
+        }
+        Ok(())
+    }
+
+    async fn delete(
+        &self,
+        directory: String,
+        is_dead: impl Fn(u64) -> bool,
+    ) -> Result<(), StoreError> {
+        let store = &self.context.partitions.remote.store;
+        let mut names = store.list(directory.clone()).await?;
+        names.retain(|it| parse_sequence(it).is_some_and(&is_dead));
+        if !names.is_empty() {
+            let old = names.iter().map(|name| format!("{directory}/{name}"));
+            store.delete(old.collect()).await?;
         }
         Ok(())
     }

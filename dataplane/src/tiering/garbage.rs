@@ -13,6 +13,7 @@ use control_api::tiering::StoreClaim;
 
 use super::ownership::{Ownership, StoreState};
 use crate::io::{Instant, Io};
+use crate::shard::backup_port::has_history;
 use crate::shard::task_state::TieringContext;
 
 const REVIEW_MS: u64 = 1_000;
@@ -61,6 +62,19 @@ impl<I: Io> Garbage<I> {
             index,
             registration,
         }));
+    }
+
+    /// Of the objects that a remote tier's new manifest does not refer to. The backup's history may.
+    pub(super) fn add_unless_in_history(&self, names: Vec<String>) {
+        if !self.context.with_image(has_history) {
+            self.add(names);
+        }
+    }
+
+    /// An empty queue takes a part of any number of names.
+    pub(super) fn has_room(&self, count: usize) -> bool {
+        let queue = self.queue.borrow();
+        queue.is_empty() || queue.len() + count <= NAMES_MAX
     }
 
     pub(super) fn take_dropped(&self) -> bool {

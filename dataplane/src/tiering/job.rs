@@ -164,7 +164,7 @@ impl<'a, I: Io> Job<'a, I> {
         }
         if let Some((stored, start)) = &work.manifest {
             self.commit_manifest(stored, *start).await?;
-            garbage.add(stored.garbage.clone());
+            garbage.add_unless_in_history(stored.garbage.clone());
         }
         failure.map_or(Ok(()), Err)
     }

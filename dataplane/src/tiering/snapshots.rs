@@ -223,6 +223,7 @@ impl<I: Io> Writer<I> {
         let kept = Kept {
             newest: claim.sequence,
             cut: self.backup.stored_cut(),
+            history_start: self.backup.history_start(),
         };
         if is_round && claim.sequence % SNAPSHOTS_PER_CLEANUP == 0 {
             self.cleanup.start(kept, interval_ms(&self.context));
@@ -283,6 +284,7 @@ impl<I: Io> Writer<I> {
         let kept = Kept {
             newest: newest.snapshot.id.sequence,
             cut: self.backup.stored_cut(),
+            history_start: self.backup.history_start(),
         };
         self.cleanup.keep_only(kept, 1).await?;
         self.try_store_claim(cluster, claim, Some(newest)).await

@@ -8,6 +8,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use control_api::tiering::{ObjectId, RemoteLog};
 
@@ -18,6 +19,8 @@ use crate::log::remote::format::{Directory, Kind, parse_object};
 use crate::log::remote::tier::RemoteTier;
 use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
+use crate::shard::backup_port::has_history;
+use crate::shard::task_state::TieringContext;
 use crate::task::pace::Pace;
 
 const REVIEW_MS: u64 = 1_000;
@@ -78,6 +81,15 @@ pub(super) async fn find_dead_objects<I: Io>(
         missing: unlisted.len(),
         later,
     })
+}
+
+/// Those of deleted topics too, each with the number of its partition.
+pub(super) fn remote_tiers(image: &MetadataImage) -> impl Iterator<Item = (u32, RemoteLog)> {
+    let states = image.replica_states.iter();
+    let current = states.map(|((_, partition), state)| (*partition, state.remote));
+    let deleted = image.deleted_topics.values();
+    let restorable = deleted.flat_map(|it| (0..).zip(it.partitions.iter().map(|it| it.1)));
+    (current.chain(restorable)).filter_map(|(partition, remote)| Some((partition, remote?)))
 }
 
 pub(super) struct Sweeper<I: Io> {
@@ -149,6 +161,9 @@ impl<I: Io> Sweeper<I> {
         else {
             return Ok(None);
         };
+        if shard.with_image(has_history) {
+            return Ok(Some(1));
+        }
         let registration = shard.metadata.registration();
         let Found { dead, later, .. } = find_dead_objects(tier, &directory, &remote).await?;
         if registration != shard.metadata.registration() {
@@ -171,38 +186,51 @@ impl<I: Io> Sweeper<I> {
             && shard.with_image(first) == Some(shard.broker)
     }
 
+    /// The backup's coordinator deletes the directories that its history may still need.
     async fn sweep_cluster(&self) -> Result<(), StoreError> {
-        let (shard, store) = (&self.shard, &self.shard.partitions.remote.store);
-        let (registration, image) = (shard.metadata.registration(), shard.image());
-        let (cluster, mut pace) = (&image.cluster_id, Pace::default());
-        let states = image.replica_states.iter();
-        let current = states.map(|((_, partition), state)| (*partition, state.remote));
-        let deleted = image.deleted_topics.values();
-        let restorable = deleted.flat_map(|it| (0..).zip(it.partitions.iter().map(|it| it.1)));
-        let mut live = BTreeSet::new();
-        for (partition, remote) in current.chain(restorable) {
-            live.extend(remote.map(|it| (it.generation, it.origin, partition)));
-            pace.step().await;
-        }
-        for name in store.list(cluster.clone()).await? {
-            pace.step().await;
-            let is_dead = |it: &(u64, _, _)| image.index >= it.0 && !live.contains(it);
-            let Some((generation, topic, partition)) = Directory::parse(&name).filter(is_dead)
-            else {
-                continue;
-            };
-            let directory = Directory::new(cluster, generation, topic, partition);
-            let names = store.list(directory.name()).await?;
-            let mut objects = Vec::from_iter(names.iter().filter_map(|it| parse_object(it)));
-            // Manifests go first, so that none lists a missing object.
-            objects.sort_by_key(|(_, kind)| *kind == Kind::Data);
-            let names = objects
-                .iter()
-                .map(|(id, kind)| directory.object(*id, *kind));
-            if registration == shard.metadata.registration() {
-                self.garbage.add(names.collect());
-            }
-        }
-        Ok(())
+        let image = self.shard.image();
+        let has_history = has_history(&image);
+        let is_kept = |topic| has_history && image.is_live_or_retained(topic);
+        sweep_directories(&self.shard.tiering, &self.garbage, &image, is_kept).await
     }
+}
+
+/// Deletes the directories that neither `oldest` nor the current metadata has, and whose
+/// generation both have passed. Those of a topic that `is_kept` stay.
+pub(super) async fn sweep_directories<I: Io>(
+    context: &TieringContext<I>,
+    garbage: &Garbage<I>,
+    oldest: &MetadataImage,
+    is_kept: impl Fn(TopicId) -> bool,
+) -> Result<(), StoreError> {
+    let store = &context.partitions.remote.store;
+    let registration = context.metadata.registration();
+    let image = context.image();
+    let cluster = &image.cluster_id;
+    let index = image.index.min(oldest.index);
+    let mut pace = Pace::default();
+    let mut live = BTreeSet::new();
+    for (partition, remote) in remote_tiers(oldest).chain(remote_tiers(&image)) {
+        live.insert((remote.generation, remote.origin, partition));
+        pace.step().await;
+    }
+    for name in store.list(cluster.clone()).await? {
+        pace.step().await;
+        let is_dead = |it: &(u64, _, _)| index >= it.0 && !live.contains(it) && !is_kept(it.1);
+        let Some((generation, topic, partition)) = Directory::parse(&name).filter(is_dead) else {
+            continue;
+        };
+        let directory = Directory::new(cluster, generation, topic, partition);
+        let names = store.list(directory.name()).await?;
+        let mut objects = Vec::from_iter(names.iter().filter_map(|it| parse_object(it)));
+        // Manifests go first, so that none lists a missing object.
+        objects.sort_by_key(|(_, kind)| *kind == Kind::Data);
+        let names = objects
+            .iter()
+            .map(|(id, kind)| directory.object(*id, *kind));
+        if registration == context.metadata.registration() {
+            garbage.add(names.collect());
+        }
+    }
+    Ok(())
 }

@@ -8,8 +8,7 @@ use std::rc::Rc;
 use config_tables::backup::{BackupConfig, INTERVAL_MS};
 use control_api::backup::{BackupChange, BackupDeletion};
 use control_api::calls::{ChangeBackup, FetchOffsets};
-use control_api::ids::TopicId;
-use control_api::message::{ConfigResource, NewTopic, OffsetSelection};
+use control_api::message::{ConfigResource, OffsetSelection};
 use dataplane::broker::restore::Snapshot;
 use dataplane::io::Io;
 use wire::ErrorCode;
@@ -21,6 +20,7 @@ use super::checks::{backup_objects, tiers};
 use super::committed::{self, ask, call};
 use super::control::ControlPlane;
 use super::coverage::Effect;
+use super::history::{History, begin_load};
 use super::kinds::Kind;
 use super::transactional::calls::GROUP;
 use super::workload::Work;
@@ -37,6 +37,8 @@ const LINK_DELAY_MS_MAX: u64 = 40;
 const WAITS_ONE_IN: u64 = 4;
 /// One step in this many pauses the backup, and one in two resumes it.
 const PAUSES_ONE_IN: u64 = 16;
+/// One restore in this many is followed by that of an earlier cut.
+const EARLIER_CUTS_ONE_IN: u64 = 10;
 const CUT_WAIT_MS_MAX: u64 = 3_000;
 /// Simulated time within which a healthy cluster completes a backup.
 const PATIENCE_MS: u64 = 120_000;
@@ -59,6 +61,7 @@ pub(super) struct Backup {
     restored_index: Option<u64>,
     restored_point_ms: i64,
     last_records: LastRecords,
+    history: History,
     interval_ms: u64,
     is_paused: bool,
 }
@@ -71,33 +74,6 @@ pub fn set_interval(cluster: &Cluster, ms: u64) {
 /// As `delete-backup` does.
 pub fn delete(cluster: &Cluster, deletion: BackupDeletion) {
     call(cluster, ChangeBackup(BackupChange::Delete(deletion))).unwrap();
-}
-
-/// As `restore-topic` does, without waiting. Returns the partition of the new topic that gets this one.
-pub fn begin_load(cluster: &Cluster, source: &Place, name: &str) -> Place {
-    let partitions = cluster.control.borrow().image().topics[&source.id]
-        .partitions
-        .clone();
-    let topic = NewTopic {
-        name: name.to_owned(),
-        id: TopicId::random(|| cluster.clients.random_u64()),
-        partitions: partitions.len() as i32,
-        replication_factor: partitions.iter().map(|it| it.replicas.len()).min().unwrap() as i16,
-        assignment: Vec::new(),
-        configs: [("retention.ms".to_owned(), "-1".to_owned())].into(),
-    };
-    let place = Place {
-        id: topic.id,
-        topic: name.into(),
-        partition: source.partition,
-    };
-    let load = BackupChange::BeginLoad {
-        topic,
-        source: source.id,
-        partitions: None,
-    };
-    call(cluster, ChangeBackup(load)).unwrap();
-    place
 }
 
 /// Until the coordinator has carried out all deletions and loads.
@@ -129,6 +105,10 @@ pub fn wait_for_recovery_point(cluster: &Cluster, at_least_ms: i64) {
 
 /// A new cluster of the same shape that has begun to load a copy of this one's bucket.
 pub fn restore_copy(cluster: &Cluster) -> (Cluster, Snapshot) {
+    restore_copy_at(cluster, None)
+}
+
+fn restore_copy_at(cluster: &Cluster, at_ms: Option<i64>) -> (Cluster, Snapshot) {
     let options = SimOptions {
         wall_clock_ms: cluster.clients.wall_clock_ms(),
         ..SimOptions::seeded(cluster.clients.random_u64())
@@ -139,7 +119,7 @@ pub fn restore_copy(cluster: &Cluster) -> (Cluster, Snapshot) {
     let objects = cluster.bucket.as_ref().unwrap().objects.borrow().clone();
     backup_objects::check_complete(&objects);
     copy.bucket.as_ref().unwrap().objects.replace(objects);
-    let (snapshot, restored) = take_snapshot_over(&copy);
+    let (snapshot, restored) = take_snapshot_over(&copy, at_ms);
     replace_everything(&mut copy, restored);
     (copy, snapshot)
 }
@@ -155,6 +135,7 @@ impl Backup {
             restored_index: None,
             restored_point_ms: 0,
             last_records: LastRecords::default(),
+            history: History::start(cluster, !work.habits.kinds.has(Kind::WrongClock)),
             interval_ms,
             is_paused: false,
         };
@@ -215,6 +196,7 @@ impl Backup {
     }
 
     pub(super) fn step(&mut self, cluster: &Cluster) {
+        self.history.step(cluster);
         let one_in = if self.is_paused { 2 } else { PAUSES_ONE_IN };
         if self.reported_ms > 0 && cluster.draw(one_in) == 0 {
             self.is_paused = !self.is_paused;
@@ -249,6 +231,12 @@ impl Backup {
     /// For the end of the faults.
     pub(super) fn resume(&self, cluster: &Cluster) {
         set_interval(cluster, self.interval_ms);
+    }
+
+    /// For a cluster that is healthy again, before its history is shortened.
+    pub(super) fn check_loads(&mut self, cluster: &Cluster) {
+        wait_for_requests(cluster);
+        self.history.finish(cluster);
     }
 
     /// The cluster is healthy and idle, so the backup must catch up.
@@ -286,7 +274,23 @@ impl Backup {
         } else if cluster.draw(8) == 0 {
             check_topic_load(&mut copy, &restore);
         }
+        self.history.note(restore);
+        self.check_earlier_cut(cluster);
         tracing::debug!("the restore is checked");
+    }
+
+    fn check_earlier_cut(&self, cluster: &Cluster) {
+        let Some(at_ms) = self.history.pick_time(cluster) else {
+            return;
+        };
+        let objects = &cluster.bucket.as_ref().unwrap().objects;
+        let start_ms = backup_objects::check_history(&objects.borrow(), at_ms);
+        if start_ms.is_some_and(|it| it <= at_ms) && cluster.draw(EARLIER_CUTS_ONE_IN) == 0 {
+            let (mut copy, snapshot) = restore_copy_at(cluster, Some(at_ms));
+            let (sequence, _) = snapshot.point().unwrap();
+            self.history.check_cluster(sequence, &load(&mut copy));
+            cluster.coverage.count(Effect::ClusterRestoredToTime);
+        }
     }
 }
 
@@ -327,7 +331,7 @@ fn check_topic_load(restored: &mut Cluster, restore: &Restore) {
         return;
     };
     wait_for_end_of_restore(restored);
-    let place = begin_load(restored, &source, "loaded");
+    let place = begin_load(restored, &source, "loaded", None).unwrap();
     restored.pass(restored.draw(2_000));
     let loaded = load(restored).remove(&place).unwrap().committed;
     wait_for_requests(restored);
@@ -409,7 +413,11 @@ fn position(cluster: &Cluster) -> i64 {
         which: OffsetSelection::All,
     };
     let offsets = call(cluster, request).unwrap();
-    offsets.first().map_or(0, |it| it.offset)
+    // A topic that was restored to a time has the group's offsets too.
+    let control = cluster.control.borrow();
+    let loads = &control.image().backup.loads;
+    let own = offsets.iter().find(|it| !loads.contains_key(&it.topic));
+    own.map_or(0, |it| it.offset)
 }
 
 fn wait(cluster: &Cluster, failure: &str, is_done: impl Fn() -> bool) {

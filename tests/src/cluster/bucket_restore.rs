@@ -21,11 +21,11 @@ const ATTEMPTS_BEFORE_PAUSE: u32 = 5;
 
 /// Takes the store over as `restore --from-bucket` does, but does not wait for the cluster to stop.
 pub fn take_over(cluster: &Cluster) -> (MetadataImage, Restored) {
-    let (snapshot, restored) = take_snapshot_over(cluster);
+    let (snapshot, restored) = take_snapshot_over(cluster, None);
     (snapshot.image, restored)
 }
 
-pub(super) fn take_snapshot_over(cluster: &Cluster) -> (Snapshot, Restored) {
+pub(super) fn take_snapshot_over(cluster: &Cluster, at_ms: Option<i64>) -> (Snapshot, Restored) {
     let (io, bucket) = (&cluster.clients, cluster.bucket.as_ref().unwrap());
     let store = bucket.access(io.clone()).store.unwrap();
     cluster.run(async {
@@ -36,10 +36,12 @@ pub(super) fn take_snapshot_over(cluster: &Cluster) -> (Snapshot, Restored) {
             if attempts == ATTEMPTS_BEFORE_PAUSE {
                 cluster.control.borrow_mut().set_available(false);
             }
-            let mut snapshot = Snapshot::read(&*store, Some(&Secret::none()))
-                .await
-                .unwrap();
-
+            let secret = Secret::none();
+            let read = match at_ms {
+                Some(at_ms) => Snapshot::read_at(&*store, Some(&secret), at_ms).await,
+                None => Snapshot::read(&*store, Some(&secret)).await,
+            };
+            let mut snapshot = read.unwrap();
             let taken = snapshot.take_over(&*store, io.random_u64(), io.wall_clock_ms());
             match taken.await {
                 Ok(restored_ms) => {

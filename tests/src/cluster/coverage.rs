@@ -114,6 +114,8 @@ pub enum Effect {
     BackupRestored,
     /// The restored cluster's own backup was restored too.
     BackupRestoredTwice,
+    ClusterRestoredToTime,
+    PartitionRestoredToTime,
     /// A restored cut had left a partition behind.
     PartitionBehindCut,
     RestoredRecordCompared,

@@ -39,6 +39,7 @@ mod damage;
 pub mod door;
 pub mod full_disk;
 pub mod healing;
+pub mod history;
 pub mod incident;
 pub mod keyed;
 pub mod kinds;

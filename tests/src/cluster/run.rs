@@ -216,7 +216,7 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
     troubles.end_all(&cluster);
     backup.iter().for_each(|it| it.resume(&cluster));
     mirror.iter_mut().for_each(Destination::end_troubles);
-    recover(&mut cluster, &work, &mut troubles);
+    recover(&mut cluster, &work, &mut troubles, backup.as_mut());
     backup.iter_mut().for_each(|it| it.finish(&cluster));
     mirror.iter_mut().for_each(|it| it.finish(&cluster));
     cluster
@@ -327,7 +327,12 @@ pub(super) fn start_some(cluster: &mut Cluster, one_in: u64) {
 }
 
 /// Nothing goes wrong any more: every broker comes into service, every client has its answer, and all that was promised is there.
-fn recover(cluster: &mut Cluster, work: &Rc<Work>, troubles: &mut Troubles) {
+fn recover(
+    cluster: &mut Cluster,
+    work: &Rc<Work>,
+    troubles: &mut Troubles,
+    backup: Option<&mut Backup>,
+) {
     cluster.control.borrow_mut().loses_one_in = 0;
     cluster.simulation.set_faults(FaultPlan::default());
     cluster.bucket.iter().for_each(|it| it.is_faulty.set(false));
@@ -357,6 +362,7 @@ fn recover(cluster: &mut Cluster, work: &Rc<Work>, troubles: &mut Troubles) {
         assert!(!late, "not repaired: {}", troubles.damage.describe());
         cluster.pass(500);
     }
+    backup.into_iter().for_each(|it| it.check_loads(cluster));
     if balances {
         restart_brokers_with_failed_disks(cluster);
         balancing::check_settles(cluster);

@@ -92,6 +92,8 @@ const FLOORS: [Floors; 7] = [
             "data_watch",
             "data",
             "operator",
+            "backup_file",
+            "restore_upload",
             "balance",
             "raft",
             "compat",

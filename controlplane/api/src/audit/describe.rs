@@ -8,6 +8,7 @@ use crate::ids::{BrokerId, TopicId};
 use crate::image::MetadataImage;
 use crate::message::{ConfigChange, ConfigOperation, ConfigResource, NewTopic, QuorumChange};
 use crate::mirror::MirrorChange;
+use crate::quorum_backup::RestoreStep;
 use crate::security::acl::AclFilter;
 use crate::security::quota::QuotaChange;
 use crate::security::scram::UserChange;
@@ -82,6 +83,9 @@ pub fn changes<'a>(
         } => Box::new(changes.iter().map(quota)),
         Request::UnregisterBroker { broker } => one(Change::new("unregister_broker", broker, "")),
         Request::AdmitBroker { broker } => one(Change::new("admit_broker", broker, "")),
+        Request::RestoreQuorum(RestoreStep::Form { .. }) => {
+            one(Change::new("restore_quorum", ALL, ""))
+        }
         Request::InitQuorum => one(Change::new("init_quorum", ALL, "")),
         Request::ChangeQuorum { group, change } => one(quorum(*group, change)),
         Request::RaiseFeatureLevel {
@@ -106,8 +110,14 @@ pub fn changes<'a>(
                 format!("id={}", ids.join(",")),
             ))
         }
-        Request::ChangeBackup(BackupChange::BeginLoad { topic, source, .. }) => {
-            let details = format!("as={} from=backup", topic.name);
+        Request::ChangeBackup(BackupChange::BeginLoad {
+            topic,
+            source,
+            at_ms,
+            ..
+        }) => {
+            let time = at_ms.map_or_else(String::new, |ms| format!(" at_ms={ms}"));
+            let details = format!("as={} from=backup{time}", topic.name);
             one(Change::new("restore_topic", name(source), details))
         }
         Request::ChangeBackup(BackupChange::Delete(deletion)) => {

@@ -14,6 +14,7 @@ use crate::mirror::MirrorStatus;
 use crate::offsets_export::{ExportBegun, ExportPage};
 use crate::offsets_topic::ChangedOffsets;
 use crate::partitions::{ElectionRefusal, InSyncRefusal, OngoingReassignment, ReassignmentRefusal};
+use crate::quorum_backup::StatePart;
 use crate::recovery::{EpochOutcome, PartitionRecovery};
 use crate::replica_health::PartitionHealth;
 use crate::security::SecuritySummary;
@@ -106,6 +107,7 @@ reply! { Registered { epoch, cluster_id } as Registration }
 reply! { Heartbeat(HeartbeatResponse) }
 reply! { Clock(Option<ClockBounds>) }
 reply! { Clocks(ClockStatus) }
+reply! { StatePart(StatePart) }
 reply! { RoundTrips(Vec<RoundTrip>) }
 reply! { ProducerIds { first, count } as ProducerIdBlock }
 reply! { DiskChecked { is_older } as DiskCheck }

@@ -14,7 +14,7 @@ use super::{
     Call, DiskCheck, Handler, HeartbeatResponse, ProducerIdBlock, QuorumProgress, Registration,
     Reply, Results, TopicResults,
 };
-use crate::backup::BackupChange;
+use crate::backup::{BackupChange, RestoredOffsets};
 use crate::balancing::{BalancerStatus, ShardReport};
 use crate::clock::{ClockBounds, ClockStatus};
 use crate::compat::failures::FailureV1;
@@ -43,6 +43,7 @@ use crate::partitions::{
     ElectionRefusal, InSyncChange, InSyncRefusal, OngoingReassignment, Reassignment,
     ReassignmentRefusal,
 };
+use crate::quorum_backup::{RestoreStep, StatePart};
 use crate::recovery::{EpochOutcome, NewEpoch, NewLogStart, PartitionRecovery};
 use crate::registration::{BrokerRegistration, RegistrationWithoutDisk};
 use crate::replica_health::{DiskGeneration, PartitionHealth, ReplicaReports, UnflushedReport};
@@ -95,6 +96,10 @@ calls! {
     34 ChangeQuorum { group: u8, change: QuorumChange } -> QuorumProgress, *group, Level::FIRST;
     /// Forms a new cluster if no controller has one. The caller repeats it until it is done.
     101 InitQuorum -> QuorumProgress, META, Level::SAFE_DEFAULTS;
+    /// A step in forming a new cluster from a backup. The caller repeats it until it is done.
+    137 RestoreQuorum(step: RestoreStep) -> QuorumProgress, META, Level::SAFE_DEFAULTS;
+    /// Linearizable at position 0, where the leader encodes its state and keeps it for this token.
+    138 ReadState { group: u8, token: u64, position: u64 } -> StatePart, *group, Level::SAFE_DEFAULTS;
     /// A controller's part of what heartbeats do for the clocks of brokers. It is not stored.
     102 ReportClock { controller: u64, clock_ms: i64 } -> Option<ClockBounds>, META, Level::SAFE_DEFAULTS;
     103 DescribeClocks -> ClockStatus, META, Level::SAFE_DEFAULTS;
@@ -211,6 +216,7 @@ calls! {
     130 BeginExport { token: u64 } -> ExportBegun, OFFSETS, Level::BACKUP;
     /// Pages are numbered from 0, and an empty one follows the last.
     131 ReadExport { token: u64, number: u32 } -> ExportPage, OFFSETS, Level::BACKUP;
+    139 RestoreOffsets(offsets: RestoredOffsets) -> (), OFFSETS, Level::SAFE_DEFAULTS;
     /// Linearizable. The groups that have changed since the call that returned this cursor. The leader remembers one cursor.
     59 ListChangedOffsets { cursor: Option<u64> } -> ChangedOffsets, OFFSETS, Level::SHARE_GROUPS;
     /// For the leader's lag metrics. It is not stored.

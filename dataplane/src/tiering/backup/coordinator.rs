@@ -18,13 +18,13 @@ use super::cut::{self, Cut};
 use super::decisions::Decisions;
 use super::monitor;
 use super::sweep::Sweep;
-use super::{parent, passes, plan, requests, retained};
+use super::{history, parent, passes, plan, requests, retained};
 use crate::io::objects::StoreError;
 use crate::io::{Instant, Io};
 use crate::log::remote::snapshot::SnapshotId;
 use crate::messages::backup::{Copied, CopyTask, Obstacle};
 use crate::messages::catalog::{BackupNames, Catalog, CutId, Entry};
-use crate::shard::backup_port::backup_config;
+use crate::shard::backup_port::{backup_config, extends_history};
 use crate::shard::task_state::TieringContext;
 use crate::task::pace::Pace;
 use crate::tiering::garbage::Garbage;
@@ -126,10 +126,21 @@ impl<I: Io> Coordinator<I> {
         self.stored.as_ref().map_or(0, |it| it.cut.sequence)
     }
 
+    /// That of the oldest snapshot in the history. Without one, a full store can make room.
+    pub(crate) fn history_start(&self) -> Option<u64> {
+        let stored = self.stored.as_ref()?;
+        let is_wanted = self.context.with_image(backup_config).history_ms > 0;
+        let first = stored.history.first().filter(|_| is_wanted);
+        first.map(|it| it.snapshot.sequence)
+    }
+
     fn adopt(&mut self, snapshot: Option<SnapshotId>, catalog: Arc<Catalog>) {
         self.parent = snapshot;
         self.recovery_point_ms = catalog.recovery_point_ms();
         self.working = Catalog::clone(&catalog);
+        if let Some(snapshot) = snapshot {
+            self.working.add_own_point(snapshot);
+        }
         self.stored = Some(catalog);
         self.changes.clear();
         self.stalled_since.clear();
@@ -153,6 +164,16 @@ impl<I: Io> Coordinator<I> {
         for key in retained::follow_metadata(&mut self.working, image, new_id) {
             log_lost_copy(image, key);
         }
+        for (topic, wanted) in image.backup.unfinished_loads() {
+            if !self.working.loads.contains_key(topic) {
+                let points = &self.working.history;
+                let load = history::plan_load(&self.context, points, (*topic, wanted), new_id());
+                let load = Box::pin(load).await?;
+                self.working.loads.insert(*topic, load);
+            }
+        }
+        let now_ms = self.context.io.clock().earliest_ms;
+        history::expire(&mut self.working, image, now_ms);
         if self.working.cut == CutId::default() {
             self.recovery_point_ms = 0;
             let partitions = &self.working.partitions;
@@ -187,6 +208,8 @@ impl<I: Io> Coordinator<I> {
             return Err(Retry("the backup was paused".to_owned()).into());
         }
         self.follow_metadata(&round.cut.image, sequence).await?;
+        // Before the uploads, which include those of the loaded topics.
+        requests::finish_loads(&context, &round.cut).await;
         self.follow_topics(&round.cut).await;
         self.copy_missing_again(&round.cut.image).await;
         let was_paused = self.parent.map(|it| it.id.sequence) > Some(self.working.cut.sequence);
@@ -393,6 +416,11 @@ impl<I: Io> Coordinator<I> {
             sequence: round.sequence,
             taken_ms: round.cut.taken_ms,
         };
+        catalog.cut_end_ms = if extends_history(&round.cut.image) {
+            round.cut.end_ms
+        } else {
+            0
+        };
         for (key, entry) in &mut catalog.partitions {
             let is_worse = |it: &Change| !plan::still_restores(entry, &it.stored);
             if !round.behind.contains_key(key) {
@@ -421,7 +449,7 @@ impl<I: Io> Coordinator<I> {
         if round.is_some() {
             self.end_round().await;
         }
-        requests::report(&context, &catalog, snapshot.id.sequence).await;
+        requests::report(&context, &self.working, snapshot.id.sequence).await;
         let Some(round) = round else {
             return self.review_paused().await;
         };
@@ -439,7 +467,6 @@ impl<I: Io> Coordinator<I> {
             monitor::resolve(&context, FailureKind::BackupIncomplete).await;
         }
         requests::finish_restore(&context, &catalog).await;
-        requests::finish_loads(&context, &round.cut).await;
     }
 
     /// The other brokers begin no round until they hear this.
@@ -467,8 +494,12 @@ impl<I: Io> Coordinator<I> {
         monitor::report(&self.context, FailureKind::BackupIncomplete, reason).await;
     }
 
-    /// In a directory that a retained copy shares, only the sweep can tell what is dead.
+    /// With a history, or in a directory that a retained copy shares, only the sweep can tell what
+    /// is dead.
     fn discard_replaced(&mut self, catalog: &Catalog) {
+        if !catalog.history.is_empty() {
+            return;
+        }
         let names = (self.context).with_image(|image| BackupNames::new(&image.cluster_id));
         let retained = catalog.retained_copies();
         let shared = retained.filter_map(|(number, it)| Some(names.base(&it.base?, number).name()));

@@ -32,6 +32,8 @@ pub(super) struct Cut {
     /// Names the export of the `offsets` state.
     pub(super) token: u64,
     pub(super) taken_ms: i64,
+    /// The latest that the time of its last sample can be.
+    pub(super) end_ms: i64,
     pub(super) image: Arc<MetadataImage>,
     /// Of the partitions that have a leader. A tiered one starts where its remote tier ends.
     pub(super) samples: BTreeMap<PartitionId, Sample>,
@@ -154,6 +156,8 @@ pub(super) async fn take<I: Io>(
     Ok(Cut {
         token,
         taken_ms,
+        // The image may be later than the samples.
+        end_ms: context.io.clock().latest_ms,
         samples: samples.collect(),
         image,
     })

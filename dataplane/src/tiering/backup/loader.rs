@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use anyhow::{Result, anyhow, bail, ensure};
+use config_tables::balancer::BalancerConfig;
 use control_api::backup::{BackupChange, LOAD_EPOCH_MARGIN, TopicLoad};
 use control_api::calls::ChangeBackup;
 use control_api::failures::FailureKind;
@@ -25,6 +26,7 @@ use super::lost::{is_lost, read_patiently};
 use super::monitor;
 use crate::io::objects::StoreError;
 use crate::io::{Io, Slice};
+use crate::log::remote::format::Directory;
 use crate::log::remote::reader::RemoteReader;
 use crate::log::{Acknowledgement, AppendError, Offset};
 use crate::messages::catalog::{BackupNames, Catalog, Piece};
@@ -41,6 +43,8 @@ use crate::task::select;
 const LOADS_MAX: usize = 8;
 const PIECES_IN_FLIGHT: usize = 2;
 const RETRY_MS: u64 = 1_000;
+/// The load of a topic leaves a twentieth of the disk to the others, and at most this much.
+const FREE_BYTES_MAX: u64 = 32 << 30;
 /// The markers that end open transactions have a leader epoch that no leader had. A restore raises
 /// the epochs by twice this.
 const MARKER_EPOCH_MARGIN: i32 = LOAD_EPOCH_MARGIN / 2;
@@ -106,7 +110,7 @@ fn cluster_plan(image: &MetadataImage) -> Option<String> {
 }
 
 fn topic_plan(image: &MetadataImage, load: &TopicLoad) -> Option<String> {
-    Some(BackupNames::new(&image.cluster_id).plan(load.plan?.object))
+    Some(BackupNames::new(&image.cluster_id).plan(load.plan.as_ref()?.object))
 }
 
 impl<I: Io> Loader<I> {
@@ -247,10 +251,11 @@ impl<I: Io> Load<'_, I> {
         };
         log.truncation().cut_has_ended().await;
         let copy = &entry.copy;
-        let marker_epoch = copy
-            .last_epoch
-            .unwrap_or(0)
-            .saturating_add(MARKER_EPOCH_MARGIN);
+        let tier = self.earlier_tier();
+        let start = tier.map_or(entry.start, |it| it.start);
+        let last_epoch = copy.last_epoch.max(tier.map(|it| it.manifest.last_epoch.0));
+        let last_epoch = last_epoch.unwrap_or(0);
+        let marker_epoch = last_epoch.saturating_add(MARKER_EPOCH_MARGIN);
         // A leader has served since the restore, so the records came from a complete log.
         if log.latest_epoch() > Some(LeaderEpoch(marker_epoch)) {
             return Ok(());
@@ -260,8 +265,14 @@ impl<I: Io> Load<'_, I> {
             return Ok(());
         }
         ensure!(self.is_elected(), "another replica was elected");
+        if let Some(tier) = &tier {
+            let directory =
+                (self.shard).with_image(|it| Directory::of(&it.cluster_id, tier, self.id.1));
+            self.load_objects(directory, tier, start).await?;
+        }
         if let Some(base) = &copy.base {
-            self.load_base(base, entry.start).await?;
+            let directory = self.plan.names.base(base, self.id.1);
+            self.load_objects(directory, base, start).await?;
         }
         let pieces = copy.pieces.iter().filter(|it| it.end > log.log_end().0);
         let pieces =
@@ -269,29 +280,58 @@ impl<I: Io> Load<'_, I> {
         let mut pieces = pin!(pieces.buffered(PIECES_IN_FLIGHT));
         while let Some(batches) = pieces.next().await {
             if let Some(batches) = self.unless_lost(batches).await? {
-                self.append_all(&batches, entry.start).await?;
+                self.append_all(&batches, start).await?;
             }
         }
-        self.reach(copy.end, copy.last_epoch.unwrap_or(0), entry.start)
-            .await?;
+        self.reach(copy.end, last_epoch, start).await?;
         self.end_transactions(&entry.commits, marker_epoch).await?;
         log.flush().await?;
         ensure!(self.is_elected(), "another replica was elected");
         // Every later leader loads the same batches, so consumers need not wait for the followers.
         (self.partition.follower()).hear_high_watermark(log.log_end());
-        if log.log_start().0 < entry.start {
+        if log.log_start().0 < start {
             self.partition
                 .follower()
-                .follow_deletion(Offset(entry.start))
+                .follow_deletion(Offset(start))
                 .await?;
         }
         Ok(())
     }
 
-    async fn load_base(&self, base: &RemoteLog, start: i64) -> Result<()> {
+    /// Whether the plan is that of one topic, in a cluster that serves others meanwhile.
+    fn is_of_topic(&self) -> bool {
+        self.shard.with_image(cluster_plan).as_ref() != Some(&self.plan.object)
+    }
+
+    /// The remote tier that the source had at the time to which a topic is restored.
+    fn earlier_tier(&self) -> Option<RemoteLog> {
+        let load = self.plan.catalog.loads.get(&self.id.0);
+        let load = load.filter(|_| self.is_of_topic())?;
+        load.tiers.get(&self.id.1).copied()
+    }
+
+    /// Limits a topic's load as the balancer limits a move: by a rate, and by the free space.
+    async fn admit(&self, bytes: usize) -> Result<()> {
+        let shard = self.shard;
+        let config = shard.with_image(|it| BalancerConfig::resolve(it.broker_configs.get(&None)));
+        let rate = &shard.partitions.remote.store.load_rate;
+        rate.set(shard.io.now(), config.bytes_per_second);
+        rate.admit(&shard.io, bytes).await;
+        let volume = shard.io.volume_bytes(&shard.data).await;
+        let has_space = volume.is_none_or(|it| {
+            it.usable >= (it.used.saturating_add(it.usable) / 20).min(FREE_BYTES_MAX)
+        });
+        ensure!(
+            has_space,
+            "the disk is nearly full; add space, or delete the new topic"
+        );
+        Ok(())
+    }
+
+    async fn load_objects(&self, directory: Directory, base: &RemoteLog, start: i64) -> Result<()> {
         let reader = RemoteReader {
             tier: &self.shard.partitions.remote,
-            directory: self.plan.names.base(base, self.id.1),
+            directory,
             manifest: base.manifest.id,
         };
         let end = Offset(base.manifest.all.end);
@@ -373,6 +413,9 @@ impl<I: Io> Load<'_, I> {
     }
 
     async fn append_all(&self, bytes: &[u8], start: i64) -> Result<()> {
+        if self.is_of_topic() {
+            self.admit(bytes.len()).await?;
+        }
         let mut pace = Pace::default();
         for batch in Records::from_slice(bytes).batches() {
             let batch = batch?;

@@ -8,6 +8,7 @@
 //! decisions.rs    outcomes of transactions    loader.rs  fills restored logs
 //! lost.rs         confirms a lost object      passes.rs  the calls to the leaders
 //! retained.rs     lost copies and loads       parent.rs  the catalog to continue
+//! history.rs      loads of earlier cuts       expiry.rs  what has left the history
 //! requests.rs     the calls to the controllers
 //! ```
 
@@ -15,6 +16,8 @@ pub(super) mod coordinator;
 mod copier;
 mod cut;
 pub(super) mod decisions;
+mod expiry;
+mod history;
 mod loader;
 mod lost;
 pub(super) mod monitor;

@@ -42,7 +42,7 @@ pub(super) async fn report<I: Io>(context: &TieringContext<I>, catalog: &Catalog
     let is_news = context.with_image(|image| {
         let known = &image.backup;
         let is_new = |(topic, plan): (&TopicId, &LoadPlan)| {
-            (known.loads.get(topic)).is_some_and(|it| it.plan != Some(*plan))
+            (known.loads.get(topic)).is_some_and(|it| it.plan.as_ref() != Some(plan))
         };
         image.feature_level >= Level::SAFE_DEFAULTS
             && (known.summary != report.summary
@@ -56,13 +56,19 @@ pub(super) async fn report<I: Io>(context: &TieringContext<I>, catalog: &Catalog
 
 /// A partition that serves has been loaded, and only those that serve have samples.
 pub(super) async fn finish_loads<I: Io>(context: &TieringContext<I>, cut: &Cut) {
-    for (id, _) in cut.image.backup.unfinished_loads() {
+    for (id, load) in cut.image.backup.unfinished_loads() {
         let topic = cut.image.topics.get(id);
-        let mut partitions = (0..).zip(topic.iter().flat_map(|it| &it.partitions));
-        let is_loaded =
-            |(number, record)| cut.samples.contains_key(&(*id, number)) && is_replicated(record);
-        if partitions.all(is_loaded) {
+        let records = topic.map_or(&[][..], |it| &it.partitions);
+        let is_loaded = |(number, record): &(u32, &PartitionRecord)| {
+            cut.samples.contains_key(&(*id, *number)) && is_replicated(record)
+        };
+        let loaded = (0..).zip(records).filter(is_loaded).count();
+        let partitions = u32::try_from(loaded).unwrap_or(u32::MAX);
+        if loaded == records.len() {
             change(context, BackupChange::FinishLoad(*id)).await;
+        } else if partitions != load.loaded_partitions {
+            let topic = *id;
+            change(context, BackupChange::ReportProgress { topic, partitions }).await;
         }
     }
 }

@@ -11,6 +11,7 @@ use control_api::image::MetadataImage;
 use control_api::share::PartitionId;
 use control_api::tiering::ObjectId;
 
+use super::history;
 use crate::messages::catalog::{Catalog, CutId, Entry, Load, LostCopy};
 
 /// Carries out what the metadata has asked for since the catalog last followed it. Returns the
@@ -37,7 +38,7 @@ pub(super) fn follow_metadata(
     let loads = &mut catalog.loads;
     loads.retain(|topic, _| image.backup.unfinished_load(*topic).is_some());
     for (topic, load) in image.backup.unfinished_loads() {
-        if !catalog.loads.contains_key(topic) {
+        if load.at_ms.is_none() && !catalog.loads.contains_key(topic) {
             plan_load(catalog, image, (*topic, load), new_id());
         }
     }
@@ -63,7 +64,7 @@ pub(super) fn keep_lost(catalog: &mut Catalog, partition: PartitionId) -> bool {
     let has_it =
         |load: &Load| (load.entries.get(&partition.1)).is_some_and(|it| contains(it, entry));
     let mut loads = catalog.loads.iter();
-    let load = loads.find(|(_, load)| load.source == partition.0 && has_it(load));
+    let load = loads.find(|(_, it)| it.source == partition.0 && it.earlier.is_none() && has_it(it));
     catalog.lost.push(LostCopy {
         partition,
         entry: without_rewrite(entry),
@@ -133,6 +134,7 @@ fn plan_load(
         plan,
         cut: catalog.cut,
         entries,
+        ..Load::default()
     };
     catalog.loads.insert(topic, load);
 }
@@ -141,9 +143,14 @@ fn plan_load(
 pub(super) fn plan_of(topic: TopicId, load: &Load) -> Catalog {
     let entries = load.entries.iter();
     let partitions = entries.map(|(number, entry)| ((topic, *number), entry.clone()));
+    let tiers = Load {
+        tiers: load.tiers.clone(),
+        ..Load::default()
+    };
     Catalog {
         cut: load.cut,
         partitions: partitions.collect(),
+        loads: [(topic, tiers)].into(),
         ..Catalog::default()
     }
 }
@@ -172,6 +179,7 @@ pub(super) fn report(catalog: &Catalog, sequence: u64) -> BackupReport {
         partitions: catalog.partitions.len() as u64,
         bytes: catalog.partitions.values().map(|it| it.copy.bytes()).sum(),
         lost: lost.into_iter().take(LOST_TOPICS_MAX).collect(),
+        history: history::range(&catalog.history),
     };
     let plans = catalog.loads.iter().map(|(topic, load)| {
         let entries = || load.entries.values();
@@ -179,9 +187,14 @@ pub(super) fn report(catalog: &Catalog, sequence: u64) -> BackupReport {
             .lost
             .iter()
             .filter(|it| it.restored_as == Some(*topic));
+        let tiered_bytes = load.tiers.values().map(|it| it.manifest.all.bytes);
         let plan = LoadPlan {
             object: load.plan,
-            bytes: entries().map(|it| it.copy.bytes()).sum(),
+            bytes: entries()
+                .map(|it| it.copy.bytes())
+                .chain(tiered_bytes)
+                .sum(),
+            earlier: load.earlier.clone(),
             lost_copies: lost.count() as u64,
             recovery_point_ms: entries().map(|it| it.as_of.taken_ms).min().unwrap_or(0),
         };

@@ -1,8 +1,8 @@
-//! Finds the objects of the backup that the stored catalog does not name, and notices those
-//! that it names and the store lacks. It runs beside the rounds, which never wait for it.
+//! Finds the objects of the backup that no catalog in its history names, and notices those
+//! that the newest names and the store lacks. It runs beside the rounds, which never wait for it.
 //!
-//! Every later catalog continues the stored one. So an object that was written for it or an earlier
-//! one, and that it does not name, is dead for good.
+//! Every catalog continues the one before. So an object that was written for the oldest one in the
+//! history or an earlier one, and that this does not name, is dead for good.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +12,8 @@ use std::sync::Arc;
 use control_api::share::PartitionId;
 use control_api::tiering::RemoteLog;
 
+use super::expiry::{Expiry, Manifests, without_kept};
+use super::history::{self, Earlier};
 use crate::io::objects::{Cause, StoreError};
 use crate::io::{Instant, Io};
 use crate::log::remote::format::parse_object;
@@ -21,7 +23,7 @@ use crate::shard::backup_port::backup_config;
 use crate::shard::task_state::TieringContext;
 use crate::task::pace::Pace;
 use crate::tiering::garbage::Garbage;
-use crate::tiering::sweep::{find_dead_objects, live_objects};
+use crate::tiering::sweep::{find_dead_objects, sweep_directories};
 
 /// Each sweep also looks for the orphans of failed uploads in this many partitions' directories.
 const LIVE_DIRECTORIES_PER_SWEEP: usize = 8;
@@ -42,6 +44,9 @@ pub(super) struct Sweep<I: Io> {
     /// An empty listing before this time proves nothing.
     uploads_end: Cell<Instant>,
     turn: Cell<usize>,
+    expiry: Expiry,
+    /// Whether replaced objects may have stayed for a history since the last sweep.
+    had_history: Cell<bool>,
     pub(super) missing: RefCell<Missing>,
 }
 
@@ -55,6 +60,8 @@ impl<I: Io> Sweep<I> {
             is_empty: Cell::new(false),
             uploads_end: Cell::default(),
             turn: Cell::new(0),
+            expiry: Expiry::default(),
+            had_history: Cell::new(false),
             missing: RefCell::default(),
         })
     }
@@ -63,6 +70,7 @@ impl<I: Io> Sweep<I> {
     pub(super) fn note_stored(self: &Rc<Self>, catalog: Arc<Catalog>, sequence: u64) {
         let context = &self.context;
         self.catalog.replace(catalog.clone());
+        (self.had_history).update(|it| it || !catalog.history.is_empty());
         let interval_ms = context.with_image(backup_config).interval_ms;
         if interval_ms.is_some() || !catalog.partitions.is_empty() {
             self.is_empty.set(false);
@@ -95,6 +103,18 @@ impl<I: Io> Sweep<I> {
             live.extend(copy.objects(number));
             pace.step().await;
         }
+        let oldest = self.read_oldest(catalog).await?;
+        let oldest_sequence = oldest.as_ref().map(|it| it.point.snapshot.sequence);
+        let oldest_sequence = oldest_sequence.unwrap_or(sequence);
+        let mut in_history = BTreeSet::new();
+        if let Some(Earlier { catalog, .. }) = &oldest {
+            in_history.extend(catalog.loads.values().map(|it| Listed::Plan(it.plan)));
+            for (number, copy) in catalog.current_copies().chain(catalog.retained_copies()) {
+                in_history.extend(copy.objects(number));
+                pace.step().await;
+            }
+        }
+        let image = context.image();
         let mut present = self.list(&names).await?;
         if !present.is_superset(&live) {
             self.check_mounted().await?;
@@ -107,16 +127,21 @@ impl<I: Io> Sweep<I> {
             .set(context.io.now() >= self.uploads_end.get());
         for object in present.difference(&live) {
             pace.step().await;
+            let has_expired = |own| own <= oldest_sequence && !in_history.contains(object);
+            // The history of a deleted topic ends with its retention.
+            let is_erased = |own, topic| own <= sequence && !image.is_live_or_retained(topic);
             let dead = match *object {
-                Listed::Shared(id) if id.sequence <= sequence => vec![names.shared(id)],
-                Listed::Plan(id) if id.sequence <= sequence => vec![names.plan(id)],
+                Listed::Shared(id) if has_expired(id.sequence) => vec![names.shared(id)],
+                Listed::Plan(id) if has_expired(id.sequence) => vec![names.plan(id)],
                 Listed::Restore { sequence: own } if own < sequence && restoring.is_none() => {
                     vec![names.restore(own)]
                 }
                 Listed::Base {
                     generation,
                     partition,
-                } if generation >> GENERATION_RANDOM_BITS <= sequence => {
+                } if has_expired(generation >> GENERATION_RANDOM_BITS)
+                    || is_erased(generation >> GENERATION_RANDOM_BITS, partition.0) =>
+                {
                     let directory = names.base_directory(generation, partition);
                     let objects = store.list(directory.name()).await?;
                     let objects = objects.iter().filter_map(|it| parse_object(it));
@@ -145,7 +170,34 @@ impl<I: Io> Sweep<I> {
                 pace.step().await;
             }
         }
-        self.sweep_bases(&names, &live).await
+        self.sweep_bases(&names, &live).await?;
+        if self.had_history.get() {
+            let newest = Manifests::of(&image, catalog).await;
+            let oldest = match oldest {
+                Some(it) => {
+                    sweep_directories(context, &self.garbage, &it.image, |_| false).await?;
+                    Manifests::of(&it.image, &it.catalog).await
+                }
+                // The leaders clear the remote tiers again.
+                None => Manifests::of_bases(&names, catalog).await,
+            };
+            (self.expiry.run(context, &self.garbage, &oldest, &newest)).await?;
+            if catalog.history.is_empty() && self.catalog.borrow().history.is_empty() {
+                self.had_history.set(false);
+            }
+        }
+        Ok(())
+    }
+
+    /// The oldest snapshot of the history that can be read.
+    async fn read_oldest(&self, catalog: &Catalog) -> Result<Option<Earlier>, StoreError> {
+        for point in &catalog.history {
+            if let Some(earlier) = history::read(&self.context, *point).await? {
+                return Ok(Some(earlier));
+            }
+            self.check_mounted().await?;
+        }
+        Ok(None)
     }
 
     async fn list(&self, names: &BackupNames) -> Result<BTreeSet<Listed>, StoreError> {
@@ -221,11 +273,10 @@ impl<I: Io> Sweep<I> {
         if missing > 0 && is_valid {
             self.missing.borrow_mut().insert((partition, listed));
         }
-        for base in bases.values() {
-            let kept = live_objects(tier, &directory, base).await?;
-            let id_of = |name: &str| parse_object(name.rsplit('/').next()?);
-            dead.retain(|name| id_of(name).is_some_and(|(id, _)| !kept.contains(&id)));
+        if !catalog.history.is_empty() {
+            return Ok(());
         }
+        let dead = without_kept(tier, &directory, dead, bases.values()).await?;
         if registration == context.metadata.registration() {
             self.garbage.add(dead);
         }

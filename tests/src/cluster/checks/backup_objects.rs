@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use control_api::backup::BackupDeletion;
-use dataplane::broker::restore::Snapshot;
+use dataplane::broker::restore::{BeforeHistory, Snapshot};
 use dataplane::io::objects::{Cause, Encode, ObjectStore, StoreFuture};
 use dataplane::io::{Io, Slice};
 
@@ -27,6 +27,26 @@ pub fn check_complete(objects: &Objects) {
         snapshot.skipped,
         snapshot.missing_objects
     );
+}
+
+/// Returns the first time of the history, whose cut must have all its objects. So must the cut
+/// before `at_ms`.
+pub fn check_history(objects: &Objects, at_ms: i64) -> Option<i64> {
+    let read =
+        |at_ms| futures::executor::block_on(Snapshot::read_at(&ReadOnly(objects), None, at_ms));
+    let error = read(0).err().unwrap();
+    let Some(range) = error.downcast_ref::<BeforeHistory>() else {
+        assert!(error.to_string().contains("has no"), "{error}");
+        return None;
+    };
+    for at_ms in [range.start_ms, at_ms.max(range.start_ms)] {
+        let missing = read(at_ms).unwrap().missing_objects;
+        assert!(
+            missing.is_empty(),
+            "the history lacks objects at {at_ms}: {missing:?}"
+        );
+    }
+    Some(range.start_ms)
 }
 
 /// Deletes the paused backup, and waits until its objects are gone.

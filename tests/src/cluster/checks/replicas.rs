@@ -38,12 +38,15 @@ fn compare(cluster: &Cluster, work: &Work, place: &Place) -> bool {
     let earliest = replicas.iter().map(|(_, it)| it.earliest_offset().0).max();
     (work.records).check_log_start(place, earliest.unwrap(), now_ms);
     let is_compacted = work.records.may_be_compacted(place);
+    // A restored topic has the empty batches of its source, and a read may leave some of those out.
+    let is_restored = (cluster.control.borrow().image().backup.loads).contains_key(&place.id);
+    let has_same_reads = !is_compacted && !is_restored;
     let mut first = None;
     for (id, replica) in &replicas {
         let Some(bytes) = cluster.run(visible(replica, start)) else {
             return false;
         };
-        let seen = (replica.high_watermark(), (!is_compacted).then_some(bytes));
+        let seen = (replica.high_watermark(), has_same_reads.then_some(bytes));
         let known = first.get_or_insert_with(|| seen.clone());
         assert!(*known == seen, "{place} differs on broker {id}");
     }

@@ -12,8 +12,9 @@ use controlplane::meta::MetaState;
 use dataplane::io::Io;
 
 use crate::cluster::object_store::{Objects, is_of_backup, is_of_partition};
-use crate::cluster::{Cluster, stored};
+use crate::cluster::{Cluster, history, stored};
 
+const SHORT_HISTORY_MS: u64 = 2_000;
 /// Simulated time within which the store must be clean.
 const SWEEP_MS_MAX: u64 = 60_000;
 
@@ -123,7 +124,7 @@ pub fn check_swept(cluster: &Cluster) {
     let Some(bucket) = &cluster.bucket else {
         return;
     };
-    let dead = || {
+    let dead = |with_snapshots: bool| {
         let (control, objects) = (cluster.control.borrow(), bucket.objects.borrow());
         let (image, live) = (control.image(), live_objects(control.image(), &objects));
         let next = remote_tiers(image).map(|(partition, remote)| {
@@ -149,11 +150,18 @@ pub fn check_swept(cluster: &Cluster) {
                 && !is_of_backup(name)
                 && sequence.is_some_and(|it| it + 4 < current)
         };
-        objects.keys().find(|it| is_dead(it) || is_old(it)).cloned()
+        let mut names = objects.keys();
+        names
+            .find(|it| is_dead(it) || with_snapshots && is_old(it))
+            .cloned()
     };
-    let deadline = cluster.clients.now().after_ms(SWEEP_MS_MAX);
-    while let Some(name) = dead() {
-        assert!(cluster.clients.now() < deadline, "{name} is never deleted");
-        cluster.pass(500);
+    // The objects must also go while the backup has a history. Its snapshots stay until it ends.
+    for history_ms in [SHORT_HISTORY_MS, 0] {
+        history::set_length(cluster, history_ms);
+        let deadline = cluster.clients.now().after_ms(SWEEP_MS_MAX);
+        while let Some(name) = dead(history_ms == 0) {
+            assert!(cluster.clients.now() < deadline, "{name} is never deleted");
+            cluster.pass(500);
+        }
     }
 }

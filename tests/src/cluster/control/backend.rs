@@ -14,6 +14,7 @@ use control_api::level::{Level, Levels};
 use control_api::message::{
     ControlError, QuorumChange, QuorumMember, QuorumStatus, RaftGroupStatus, Response,
 };
+use control_api::quorum_backup::RestoreStep;
 use controlplane::command::{Command, MetaCommand, OffsetsCommand, proposed};
 use controlplane::handlers::{Backend, HandlerState, Handlers, RaftGroup};
 use controlplane::meta::MetaState;
@@ -167,6 +168,11 @@ impl Backend for SimBackend<'_> {
 
     async fn init_quorum(&self) -> Result<QuorumProgress, ControlError> {
         Ok(QuorumProgress::Done)
+    }
+
+    async fn restore_quorum(&self, _: RestoreStep) -> Result<QuorumProgress, ControlError> {
+        let text = "the simulated controllers always have a cluster";
+        Err(ControlError::InvalidRequest(text.to_owned()))
     }
 
     async fn change_quorum(

@@ -1,5 +1,7 @@
 //! The continuous backup. `cluster/checks/restored.rs` has the invariants of a restore.
 
+#[path = "backup/history.rs"]
+mod history;
 #[path = "backup/lost_copies.rs"]
 mod lost_copies;
 
@@ -16,6 +18,7 @@ use millrace_tests::cluster::by_id::Place;
 use millrace_tests::cluster::checks::backup_objects;
 use millrace_tests::cluster::client::Client;
 use millrace_tests::cluster::coverage::Effect;
+use millrace_tests::cluster::history::set_length;
 use millrace_tests::cluster::kinds::{Kind, Kinds};
 use millrace_tests::cluster::object_store::is_of_backup;
 use millrace_tests::cluster::run::run_with;
@@ -27,10 +30,11 @@ use super::rig::Rig;
 use super::tiering::{idempotent_batch, objects, offloaded, wait_for_local_start};
 use super::{KINDS, LENGTH};
 
-/// Its partition is not tiered.
+/// Its partition is not tiered. It has no history, so that replaced objects go at once.
 fn backed_up(replicas: i32) -> Rig {
     let rig = Rig::with_store(replicas);
     set_interval(&rig.cluster, 1_000);
+    set_length(&rig.cluster, 0);
     rig
 }
 

@@ -18,6 +18,7 @@ pub struct BrokerBudgets {
     pub key_maps: KeyMapMemory,
     pub upload_rate: Rate,
     pub read_rate: Rate,
+    pub load_rate: Rate,
     pub remote_memory: RemoteMemory,
 }
 
@@ -29,6 +30,7 @@ impl BrokerBudgets {
             key_maps: KeyMapMemory::new(budgets.cleaner_map.saturating_mul(shards), shards),
             upload_rate: Rate::default(),
             read_rate: Rate::default(),
+            load_rate: Rate::default(),
             remote_memory: RemoteMemory::new(budgets.remote_reads, shards),
         }
     }

@@ -37,6 +37,8 @@ pub struct Store<I: Io> {
     /// The limits of the whole broker.
     pub upload_rate: Rate,
     pub read_rate: Rate,
+    /// Of the topics that are loaded from the backup.
+    pub load_rate: Rate,
     failure_lines: LogLimit,
     last_failure: Cell<Option<StoreError>>,
     outage: RefCell<Option<Outage>>,
@@ -65,6 +67,7 @@ impl<I: Io> Store<I> {
             upload_pace: Rate::default(),
             upload_rate: budgets.upload_rate.clone(),
             read_rate: budgets.read_rate.clone(),
+            load_rate: budgets.load_rate.clone(),
             failure_lines: LogLimit::default(),
             last_failure: Cell::default(),
             outage: RefCell::default(),

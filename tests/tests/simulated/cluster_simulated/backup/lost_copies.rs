@@ -2,10 +2,9 @@
 
 use control_api::backup::BackupDeletion;
 use control_api::ids::BrokerId;
-use millrace_tests::cluster::backup::{
-    begin_load, delete, restore_copy, set_interval, wait_for_requests,
-};
+use millrace_tests::cluster::backup::{delete, restore_copy, set_interval, wait_for_requests};
 use millrace_tests::cluster::by_id::Place;
+use millrace_tests::cluster::history::begin_load;
 use millrace_tests::cluster::{committed, host};
 
 use super::super::rig::Rig;
@@ -33,13 +32,13 @@ fn lost_copies(rig: &Rig) -> u64 {
     lost.values().map(|it| it.count).sum()
 }
 
-fn records(rig: &Rig, place: &Place) -> Vec<(i64, Vec<u8>)> {
+pub(super) fn records(rig: &Rig, place: &Place) -> Vec<(i64, Vec<u8>)> {
     let records = committed::read(&rig.cluster, place).records.into_iter();
     Vec::from_iter(records.map(|(offset, it)| (offset, it.value.unwrap())))
 }
 
 fn load(rig: &Rig, name: &str) -> Vec<(i64, Vec<u8>)> {
-    let place = begin_load(&rig.cluster, &rig.place, name);
+    let place = begin_load(&rig.cluster, &rig.place, name, None).unwrap();
     wait_for_requests(&rig.cluster);
     records(rig, &place)
 }
@@ -90,7 +89,7 @@ fn the_records_that_an_unclean_election_gives_up_are_loaded_onto_every_replica()
     (1..=2).for_each(|broker| rig.start(broker));
     rig.write(30);
     wait_for_backup(&rig);
-    let place = begin_load(&rig.cluster, &rig.place, "rescued");
+    let place = begin_load(&rig.cluster, &rig.place, "rescued", None).unwrap();
     wait_for_requests(&rig.cluster);
     let leader = rig.cluster.partition(&place).unwrap().leader.unwrap();
     rig.kill(leader.0);

@@ -1,0 +1,286 @@
+//! Restores a topic to an earlier time, from the history of the backup.
+//!
+//! A replacement is loaded under another name, so the live topic stays until that has succeeded.
+//! Both are then deleted, and the loaded one is undeleted. The metadata shows how far a command has
+//! come, so a repetition continues it.
+
+use super::answers::{Answer, Form};
+use super::backup::{self, LoadSource, size};
+use super::time::format_time;
+use super::waiting::{ASK_TIME_MAX, metadata, whole_metadata};
+use crate::proposal::check_unprotected;
+use anyhow::{Context, bail, ensure};
+use config_tables::backup::{BackupConfig, HISTORY_MS};
+use config_tables::deletion::DeletionConfig;
+use control_api::backup::{EarlierTopic, LoadPlan, replacement_name};
+use control_api::calls::{AlterConfigs, DeleteTopics, PurgeTopics, RestoreTopic};
+use control_api::client::ControlClient;
+use control_api::ids::TopicId;
+use control_api::image::{MetadataImage, TopicRecord};
+use control_api::message::{ConfigChange, ConfigOperation, ConfigResource};
+use control_api::retained::Purge;
+use control_api::tiering::TopicRestore;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Each look fetches the whole metadata.
+const LOOK_PAUSE: Duration = Duration::from_millis(500);
+/// A time after the last cut waits this long for the next one, which may have begun before it.
+const CUT_WAIT: Duration = Duration::from_secs(60);
+/// The name stays reserved for a minute.
+const UNDELETION_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// What `topic restore` is asked for.
+pub struct TimeRestoreRequest<'a> {
+    pub name: &'a str,
+    pub at_ms: i64,
+    /// `None` to replace the topic.
+    pub new_name: Option<&'a str>,
+    pub wait: Duration,
+}
+
+/// `confirm` gets the effect of a replacement, and `progress` a line whenever the load advances.
+pub async fn restore_topic_at(
+    client: &ControlClient,
+    request: &TimeRestoreRequest<'_>,
+    confirm: impl FnOnce(&str) -> anyhow::Result<()>,
+    progress: impl Fn(&str),
+    form: Form,
+) -> anyhow::Result<Answer> {
+    backup::summary(&metadata(client).await?)?;
+    let image = whole_metadata(client).await?;
+    let source = find_source(&image, request)?;
+    let name = request.new_name.unwrap_or(&source.name);
+    let loading_name = request.new_name.map(str::to_owned);
+    let loading_name = loading_name.unwrap_or_else(|| replacement_name(name));
+    let is_own = |id: TopicId| {
+        let load = image.backup.loads.get(&id);
+        load.is_some_and(|it| it.source == source.id && it.at_ms == Some(request.at_ms))
+    };
+    // With its name still in use, the loaded topic was deleted to give it up.
+    let is_swapping = request.new_name.is_none() && image.topic(name).is_none();
+    let retained = image.retained_topics.values().map(|it| &it.record);
+    let interrupted = retained.filter(|it| is_swapping && it.name == loading_name);
+    let live = [name, &loading_name].map(|it| image.topic(it));
+    let mut candidates = live.into_iter().flatten().chain(interrupted);
+    let begun = candidates.find(|it| is_own(it.id));
+    let must_replace = request.new_name.is_none() && begun.is_none_or(|it| it.name != name);
+    if begun.is_none() {
+        check_unused(&image, &loading_name)?;
+        await_history(client, request.at_ms, &progress).await?;
+    }
+    if must_replace {
+        check_replaceable(&image, name)?;
+        confirm(&format!(
+            "replaces topic {name} with its records, configs and groups' offsets of {}. Stop its clients first. The present topic can be undeleted",
+            format_time(request.at_ms)
+        ))?;
+    }
+    let id = match begun {
+        Some(topic) => topic.id,
+        None => {
+            let from = LoadSource::Earlier(request.at_ms);
+            backup::begin_load(client, source, &loading_name, from).await?
+        }
+    };
+    let plan = backup::await_load(client, id, request.wait, &progress).await?;
+    let earlier = plan.earlier.as_ref().filter(|it| it.partitions > 0);
+    let Some(earlier) = earlier else {
+        discard(client, id).await?;
+        bail!("the backup has no copy of it from that time; check when it was created");
+    };
+    let faults = describe_faults(earlier, backup::count_gaps(client, id).await?);
+    if must_replace {
+        ensure!(
+            faults.is_empty(),
+            "it was not replaced, because {}. Topic {loading_name} has what could be restored; delete it before you try another time",
+            faults.join(", and ")
+        );
+        replace(client, name, id).await?;
+    }
+    let mut configs = earlier.configs.clone();
+    if request.new_name.is_some() {
+        configs = backup::keeping_configs(configs);
+    }
+    set_configs(client, id, configs).await?;
+    let text = match form {
+        Form::Json => {
+            let object = json!({
+                "topic": name,
+                "time": format_time(plan.recovery_point_ms),
+                "snapshot": earlier.snapshot,
+                "bytes": plan.bytes,
+                "replaced": request.new_name.is_none(),
+                "problems": faults,
+            });
+            format!("{object:#}\n")
+        }
+        Form::Table => describe(name, &plan, request.new_name.is_some(), &faults),
+    };
+    Ok(Answer {
+        text,
+        healthy: faults.is_empty(),
+    })
+}
+
+/// The topic that had the name at that time: the first one deleted since, or else the live one.
+fn find_source<'a>(
+    image: &'a MetadataImage,
+    request: &TimeRestoreRequest<'_>,
+) -> anyhow::Result<&'a TopicRecord> {
+    let retained = image.retained_topics.values();
+    let named = retained.filter(|it| it.record.name == request.name);
+    let later = named.filter(|it| it.deleted_ms > request.at_ms);
+    let deleted = later.min_by_key(|it| it.index).map(|it| &it.record);
+    let source = deleted.or(image.topic(request.name));
+    source.context("no topic that exists or can be undeleted had this name at that time")
+}
+
+fn check_unused(image: &MetadataImage, name: &str) -> anyhow::Result<()> {
+    let Some(topic) = image.topic(name) else {
+        return Ok(());
+    };
+    match image.backup.loads.get(&topic.id).and_then(|it| it.at_ms) {
+        Some(ms) => bail!(
+            "topic {name} is a restore to another time; continue that with --at {}, or delete it",
+            format_time(ms)
+        ),
+        None => bail!("topic {name} exists"),
+    }
+}
+
+/// Fails unless the history has this time.
+async fn await_history(
+    client: &ControlClient,
+    at_ms: i64,
+    progress: &impl Fn(&str),
+) -> anyhow::Result<()> {
+    let started = Instant::now();
+    let mut has_waited = false;
+    loop {
+        let image = metadata(client).await?;
+        let history = backup::summary(&image)?.history.with_context(|| {
+            format!("the backup has no history, because its first copy is incomplete, it has been paused for long, or {HISTORY_MS} is 0")
+        })?;
+        let config = BackupConfig::resolve(image.broker_configs.get(&None));
+        // A round that is late is no reason to restore an older state without saying so.
+        let next_cut_ms = config.interval_ms.map_or(0, u64::cast_signed);
+        let is_before_next_cut = at_ms - history.end_ms <= next_cut_ms;
+        let is_late = started.elapsed() >= CUT_WAIT;
+        if at_ms >= history.start_ms && (at_ms <= history.end_ms || is_late && is_before_next_cut) {
+            return Ok(());
+        }
+        ensure!(
+            at_ms > history.end_ms && config.interval_ms.is_some() && !is_late,
+            "{} is outside the backup's history, which reaches from {} to {}",
+            format_time(at_ms),
+            format_time(history.start_ms),
+            format_time(history.end_ms)
+        );
+        if !std::mem::replace(&mut has_waited, true) {
+            progress("waiting for the next backup");
+        }
+        sleep(LOOK_PAUSE).await;
+    }
+}
+
+fn check_replaceable(image: &MetadataImage, name: &str) -> anyhow::Result<()> {
+    let config = DeletionConfig::resolve(image.broker_configs.get(&None));
+    ensure!(
+        config.retention_ms > 0,
+        "--replace needs deleted topics to be retained, but deleted.topic.retention.ms is 0; use --as"
+    );
+    let Some(topic) = image.topic(name) else {
+        return Ok(());
+    };
+    let mirrored = image.mirrors.topics.get(&topic.id);
+    ensure!(
+        mirrored.is_none_or(|it| it.is_writable()),
+        "a mirror is copying it; use --as"
+    );
+    Ok(check_unprotected(image, topic.id, "replace it")?)
+}
+
+/// One request deletes both topics, which reserves the name against automatic creation.
+async fn replace(client: &ControlClient, name: &str, loaded: TopicId) -> anyhow::Result<()> {
+    let image = whole_metadata(client).await?;
+    check_replaceable(&image, name)?;
+    let live = image.topic(name).map(|it| it.id);
+    let mut topics = Vec::from_iter(live.into_iter().chain([loaded]));
+    topics.retain(|it| image.topics.contains_key(it));
+    let results = client.call(DeleteTopics { topics }, ASK_TIME_MAX).await?;
+    let interrupted = "the replacement was interrupted; repeat the command";
+    for result in results {
+        result.context(interrupted)?;
+    }
+    let undeletion = RestoreTopic(TopicRestore {
+        name: loaded.to_string(),
+        new_name: name.to_owned(),
+        new_id: TopicId::random(rand::random),
+    });
+    let results = client.call(undeletion, UNDELETION_TIME_MAX).await;
+    for result in results.context(interrupted)? {
+        result.context(interrupted)?;
+    }
+    Ok(())
+}
+
+async fn discard(client: &ControlClient, topic: TopicId) -> anyhow::Result<()> {
+    let topics = vec![topic];
+    let purge = Purge {
+        topics: topics.clone(),
+        index_max: u64::MAX,
+        includes_tiers: true,
+    };
+    client.call(DeleteTopics { topics }, ASK_TIME_MAX).await?;
+    Ok(client.call(PurgeTopics(purge), ASK_TIME_MAX).await?)
+}
+
+async fn set_configs(
+    client: &ControlClient,
+    topic: TopicId,
+    configs: BTreeMap<String, String>,
+) -> anyhow::Result<()> {
+    let set = |(name, value)| ConfigOperation::Set(name, value);
+    let change = ConfigChange {
+        resource: ConfigResource::Topic(topic),
+        operations: configs.into_iter().map(set).collect(),
+        replace_all: true,
+    };
+    let call = AlterConfigs {
+        changes: vec![change],
+        validate_only: false,
+    };
+    let failed = "its records are restored, but not its configs, so it keeps every record";
+    for result in client.call(call, ASK_TIME_MAX).await.context(failed)? {
+        result.context(failed)?;
+    }
+    Ok(())
+}
+
+fn describe_faults(earlier: &EarlierTopic, gaps: usize) -> Vec<String> {
+    let behind = earlier.behind_partitions;
+    let faults = [
+        (gaps > 0).then(|| format!("{gaps} partitions lack objects of the backup")),
+        (behind > 0).then(|| format!("the backup of {behind} partitions was behind at that time")),
+        (earlier.lacks_offsets).then(|| "some groups' offsets could not be restored".to_owned()),
+    ];
+    faults.into_iter().flatten().collect()
+}
+
+fn describe(name: &str, plan: &LoadPlan, is_copy: bool, faults: &[String]) -> String {
+    let mut text = format!(
+        "restored topic {name} with its configs and its groups' offsets ({}, {})\n",
+        size(plan.bytes),
+        backup::describe_point(plan.recovery_point_ms)
+    );
+    if is_copy {
+        text += "its retention is unlimited\n";
+    }
+    for fault in faults {
+        text += &format!("incomplete: {fault}\n");
+    }
+    text
+}
