@@ -289,10 +289,17 @@ impl Snapshot {
         Some(partitions.collect())
     }
 
-    /// The log ends that the backup restores.
+    /// The log ends that the backup restores. An unfinished load continues from its plan.
     pub fn backup_ends(&self) -> BTreeMap<PartitionId, i64> {
         let partitions = self.backup().into_iter().flatten();
-        partitions.map(|(key, it)| (key, it.offsets.end)).collect()
+        let mut ends = BTreeMap::from_iter(partitions.map(|(key, it)| (key, it.offsets.end)));
+        for (topic, load) in self.catalog.iter().flat_map(|it| &it.loads) {
+            for number in load.entries.keys() {
+                let end = ends.entry((*topic, *number)).or_default();
+                *end = load.end(*number).max(*end);
+            }
+        }
+        ends
     }
 
     pub fn partitions_with_lost_copies(&self) -> BTreeSet<PartitionId> {

@@ -198,6 +198,15 @@ impl Catalog {
     }
 }
 
+impl Load {
+    /// The log end that it gives a partition, without the markers that end open transactions.
+    pub(crate) fn end(&self, number: u32) -> i64 {
+        let of_copy = self.entries.get(&number).map(|it| it.copy.end);
+        let of_tier = self.tiers.get(&number).map(RemoteLog::end);
+        of_copy.max(of_tier).unwrap_or(0)
+    }
+}
+
 impl Entry {
     pub(crate) fn has_records(&self) -> bool {
         self.copy.end > self.start

@@ -424,14 +424,15 @@ fn replace_a_disk(cluster: &mut Cluster) {
     cluster.pass(500);
 }
 
-/// The balancer's moves are throttled, so they get more time for as long as they advance.
+/// The balancer's moves and the loads of topics are throttled, so they get more time for as long as they advance.
 fn wait_for_replicas(cluster: &Cluster) {
     let mut deadline = cluster.clients.now().after_ms(RECOVERY_MS_MAX);
     let mut behind = out_of_sync(cluster);
     while !all_in_sync(cluster) {
         if cluster.clients.now() >= deadline {
             let before = std::mem::replace(&mut behind, out_of_sync(cluster));
-            let advances = behind != before && balancing::is_moving(cluster);
+            let is_loading = cluster.control.borrow().image().backup.has_requests();
+            let advances = behind != before && (is_loading || balancing::is_moving(cluster));
             assert!(advances, "a replica stays behind: {behind}");
             deadline = deadline.after_ms(RECOVERY_MS_MAX);
         }

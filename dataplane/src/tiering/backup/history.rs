@@ -115,7 +115,6 @@ pub(super) async fn plan_load<I: Io>(
         return Ok(load);
     };
     load.cut = earlier.catalog.cut;
-    let mut ends = Vec::new();
     for (number, _) in (0..).zip(&record.partitions) {
         let entry = earlier.catalog.partitions.get(&(source, number));
         let entry = Entry {
@@ -124,14 +123,13 @@ pub(super) async fn plan_load<I: Io>(
         };
         let state = earlier.image.replica_state(source, number);
         let tier = state.and_then(|it| it.remote).filter(|it| !it.is_empty());
-        ends.push(entry.copy.end.max(tier.map_or(0, |it| it.end())));
         load.tiers.extend(tier.map(|it| (number, it)));
         load.entries.insert(number, entry);
     }
     let offsets = RestoredOffsets {
         source,
         topic,
-        ends,
+        ends: load.entries.keys().map(|it| load.end(*it)).collect(),
         earlier: None,
         now_ms: context.io.clock().latest_ms,
     };
