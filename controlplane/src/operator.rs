@@ -22,6 +22,7 @@ mod polling;
 mod quorum;
 mod quorum_backup;
 mod recovery;
+mod replacement;
 mod round_trips;
 mod security;
 mod status;

@@ -112,6 +112,11 @@ pub async fn read_states(
     let images = read_images(files)?;
     let (file, newest) = image::newest(&images)?;
     let restored = image::with_margins(newest)?;
+    let has_brokers = images.iter().any(|(file, _)| !is_backup_file(file));
+    ensure!(
+        has_brokers || offsets_from.is_none(),
+        "without any broker's image the records are lost, and groups would skip new ones; leave out --offsets-from"
+    );
     let mut offsets = match offsets_from {
         Some(backup) => read_offsets(backup, &restored).await?.1,
         None => export::import(restored.feature_level, std::iter::empty()),
@@ -124,8 +129,14 @@ pub async fn read_states(
         file.display(),
         offsets.offset_count()
     );
-    let meta = MetaState::of(restored);
+    let topics = newest.topics.values().filter(|_| !has_brokers);
+    let lost = topics.flat_map(|it| (0..).zip(&it.partitions).map(|(number, _)| (it.id, number)));
+    let meta = MetaState::restored(restored, &lost.collect());
     Ok((QuorumStates { meta, offsets }, summary))
+}
+
+fn is_backup_file(file: &Path) -> bool {
+    fs::read(file).is_ok_and(|it| backup_file::has_magic(&it))
 }
 
 fn read_images(files: &[PathBuf]) -> anyhow::Result<Vec<(&Path, MetadataImage)>> {

@@ -100,6 +100,7 @@ def test_what_compaction_retention_and_trimming_have_removed_is_restored(site):
     # Its consumer was reset to the new log start.
     commit(site, "billing", "expired", 70)
     commit(site, "later", "compacted", 140)
+    topic_command(site, "alter", "trimmed", "--partitions", 3)
     for _ in range(2):
         backed_up_time(site)
 
@@ -111,14 +112,19 @@ def test_what_compaction_retention_and_trimming_have_removed_is_restored(site):
     assert (committed(site, "billing", "expired-before"), committed(site, "later", "compacted-before")) == (30, 70)
     assert "cleanup.policy=compact" in topic_command(site, "config", "compacted-before", "--export")
 
+    assert len(result("topic", "describe", "trimmed-before", "-b", site.bootstrap)["partitions"]) == 1
+    assert "topic expired-before exists" in refusal(restore(site, "expired", before, "--as", "expired-before"))
     assert "which reaches from 20" in refusal(restore(site, "trimmed", "2d", "--as", "other"))
     assert "topic expired exists" in refusal(restore(site, "trimmed", before, "--as", "expired"))
     assert "no copy of it" in refusal(restore(site, "trimmed-before", before, "--as", "other"))
     assert result("topic", "list", "--deleted", "-b", site.bootstrap) == []
 
     topic_command(site, "delete", "trimmed")
-    assert restore(site, "trimmed", before, "--replace", "--yes").returncode == 0
-    assert keys(site, "trimmed") == [list(range(20, 70))]
+    # A restore that was completed is not mistaken for an interrupted one.
+    for _ in range(2):
+        assert restore(site, "trimmed", before, "--replace", "--yes").returncode == 0
+        assert keys(site, "trimmed") == [list(range(20, 70))]
+        site.produce("trimmed", [70])
     topic_command(site, "delete", "expired", "--purge", "--yes")
     assert "no topic that exists" in refusal(restore(site, "expired", before, "--as", "other"))
 
@@ -141,6 +147,11 @@ def test_a_replacement_is_throttled_can_be_repeated_and_keeps_its_name_from_a_pr
     assert "continue that with --at" in refusal(restore(site, "prices", before - 1, "--replace", "--yes"))
     site.configure("balancer.bytes.per.second=100000000")
 
+    with consumer(site, "billing") as member:
+        member.subscribe(["prices"])
+        wait_until(lambda: member.poll(0.2) or member.assignment(), "the assignment")
+        assert "the groups billing have members" in refusal(restore(site, "prices", before, "--replace", "--yes"))
+
     def ask_for_the_topic(stopping):
         producer = confluent_kafka.Producer({"bootstrap.servers": site.all_brokers, "log_level": 2})
         while not stopping.wait(0.01):
@@ -148,9 +159,8 @@ def test_a_replacement_is_throttled_can_be_repeated_and_keeps_its_name_from_a_pr
 
     with in_background(ask_for_the_topic):
         exact = datetime.fromtimestamp(before // 1000, UTC).strftime(f"%FT%T.{before % 1000:03}Z")
-        for _ in range(2):
-            done = restore(site, "prices", exact, "--replace", "--yes")
-            assert done.returncode == 0, done
+        done = restore(site, "prices", exact, "--replace", "--yes")
+        assert done.returncode == 0, done
     assert keys(site, "prices", 2) == [list(range(20))] * 2
     assert committed(site, "billing", "prices") == 12
     configs = [it for it in topic_command(site, "config", "prices", "--export").splitlines() if not it.startswith("#")]
@@ -235,3 +245,28 @@ def test_a_cluster_is_restored_to_a_time_without_the_topics_that_were_purged(sit
     site.restore_all()
     assert keys(site, "events") == [list(range(71))]
     assert "purged" not in topic_command(site, "list")
+
+
+def test_a_replacement_is_not_erased_on_a_disk_that_is_short_of_space(s3, tmp_path):
+    (disk := tmp_path / "disk").mkdir()
+    (store := tmp_path / "store").mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1g", "tmpfs", disk], check=True)
+    try:
+        with BackupSite(disk / "cluster", 9092, 1, {"tiered_store": store}) as site:
+            site.start_with_backup()
+            site.create_topic("prices", 1, [])
+            site.produce("prices", range(20))
+            commit(site, "billing", "prices", 20)
+            before = backed_up_time(site)
+            subprocess.run(["fallocate", "-l", "550m", disk / "ballast"], check=True)
+            with consumer(site, "billing") as member:
+                member.subscribe(["prices"])
+                wait_until(lambda: member.poll(0.2) or member.assignment(), "the assignment")
+                assert "have members" in refusal(restore(site, "prices", before, "--replace", "--yes"))
+            # As if the command was interrupted after its deletions.
+            topic_command(site, "delete", "restoring.prices", "prices")
+            wait_until(lambda: "erased replicas" in site.log_file("broker", 1).read_text(), "the old topic to be erased")
+            assert restore(site, "prices", before, "--replace", "--yes").returncode == 0
+            assert keys(site, "prices") == [list(range(20))]
+    finally:
+        subprocess.run(["umount", "--lazy", disk], check=True)

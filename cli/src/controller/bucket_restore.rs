@@ -15,6 +15,7 @@ use controlplane::operator::{self, Answer};
 use controlplane::restore::snapshot::{Restored, Target};
 use dataplane::broker::restore::{BeforeHistory, Snapshot};
 use dataplane::io::objects::client::{StoreClient, StoreThreads};
+use process_support::printable::printable_lines;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -67,6 +68,10 @@ pub(super) async fn run(
     let reading = Snapshot::read_verified(&store, secret.as_ref(), args.at, bytes_max);
     let mut snapshot = reading.await.map_err(with_range).with_context(failed)?;
     let incomplete = snapshot.incomplete_partitions();
+    let target = match args.dry_run {
+        true => None,
+        false => Some(Destination::open(restore, &snapshot.image).await?),
+    };
     if !args.dry_run {
         let place = match &restore.data {
             Some(data) => format!("in {}", data.display()),
@@ -85,10 +90,6 @@ pub(super) async fn run(
         }
         confirmation.ask(&format!("cluster {}", snapshot.image.cluster_id), &effect)?;
     }
-    let target = match args.dry_run {
-        true => None,
-        false => Some(Destination::open(restore, &snapshot.image).await?),
-    };
     let mut restored_ms = Utc::now().timestamp_millis();
     if target.is_some() {
         let as_owner = open_as_owner(&config, &snapshot.image.cluster_id).with_context(failed)?;
@@ -130,21 +131,36 @@ pub(super) async fn run(
             incomplete.len()
         ));
     }
-    lines.push(match target {
+    let mut is_healthy = !args.dry_run || snapshot.is_complete();
+    let mut shown = 0;
+    let last_line = match target {
         Some(Destination::Running(client)) => {
             operator::form_restored(&client, &restored.into()).await?;
+            // The wait may take hours, and may be interrupted.
+            if !restore.json {
+                output::write(printable_lines(&(lines.join("\n") + "\n")).as_bytes())?;
+                output::flush();
+                shown = lines.len();
+            }
             output::note("the controllers are restored; the brokers go on without this command");
             let wait = Duration::from_secs(args.wait_seconds);
-            operator::wait_for_restore(&client, wait, output::note).await?;
-            "the cluster is restored".to_owned()
+            let waited = operator::wait_for_restore(&client, wait, output::note).await;
+            is_healthy = waited.is_ok();
+            waited.map_or_else(
+                |it| it.to_string(),
+                |()| "the cluster is restored".to_owned(),
+            )
         }
         Some(Destination::Stopped(target)) => {
             target.install(restored).await?;
             let brokers = broker_ids(&snapshot.image);
-            format!("next: restore the other controllers, start all of them, and start the brokers {brokers} with empty directories")
+            format!(
+                "next: restore the other controllers, start all of them, and start the brokers {brokers} with empty directories"
+            )
         }
         None => "this was a dry run: nothing was changed".to_owned(),
-    });
+    };
+    lines.push(last_line);
     let object = json!({
         "cluster_id": snapshot.image.cluster_id,
         "recovery_point": snapshot.recovery_point_ms().map(time),
@@ -158,9 +174,9 @@ pub(super) async fn run(
     Ok(Answer {
         text: match restore.json {
             true => format!("{object:#}\n"),
-            false => lines.join("\n") + "\n",
+            false => lines[shown..].join("\n") + "\n",
         },
-        healthy: !args.dry_run || snapshot.is_complete(),
+        healthy: is_healthy,
     })
 }
 

@@ -14,11 +14,12 @@ use std::collections::BTreeMap;
 pub const LOST_TOPICS_MAX: usize = 1_000;
 /// A loaded partition's first leader epoch is so far above the last one of its source.
 pub const LOAD_EPOCH_MARGIN: i32 = 10_000;
+pub(crate) const REPLACEMENT_PREFIX: &str = "restoring.";
 const TOPIC_NAME_BYTES_MAX: usize = 249;
 
 /// The name under which the replacement of a topic is loaded.
 pub fn replacement_name(name: &str) -> String {
-    let whole = format!("restoring.{name}");
+    let whole = format!("{REPLACEMENT_PREFIX}{name}");
     whole.chars().take(TOPIC_NAME_BYTES_MAX).collect()
 }
 
@@ -30,7 +31,7 @@ pub struct BackupImage {
     pub summary: Option<BackupSummary>,
     /// Those that the coordinator has not carried out, each with the index of its command.
     pub deletions: Vec<(u64, BackupDeletion)>,
-    /// By the new topic. One that has finished stays until the next one begins.
+    /// By the new topic. One that is no longer pending stays until others need its place.
     pub loads: BTreeMap<TopicId, TopicLoad>,
 }
 
@@ -84,6 +85,15 @@ pub struct TopicLoad {
     pub plan: Option<LoadPlan>,
     pub loaded_partitions: u32,
     pub is_finished: bool,
+    /// For a load with a time: whether the command has given the topic its name and its configs.
+    pub is_completed: bool,
+}
+
+impl TopicLoad {
+    /// Whether brokers or a command still need it.
+    pub fn is_pending(&self) -> bool {
+        !self.is_finished || self.at_ms.is_some() && !self.is_completed
+    }
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -169,6 +179,7 @@ pub enum BackupChange {
         topic: TopicId,
         partitions: u32,
     },
+    CompleteRestore(TopicId),
 }
 
 impl BackupImage {

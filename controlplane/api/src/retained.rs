@@ -3,6 +3,7 @@
 //! An undeleted topic keeps its id, and with it its directories, its groups' offsets, its remote
 //! tier and its backup. See `docs/internals/deleted-topics.md`.
 
+use crate::backup::REPLACEMENT_PREFIX;
 use crate::ids::TopicId;
 use crate::image::{MetadataImage, TopicRecord};
 use crate::mirror::MirroredTopic;
@@ -51,6 +52,15 @@ impl MetadataImage {
     /// Whether the topic exists or can be undeleted.
     pub fn is_live_or_retained(&self, topic: TopicId) -> bool {
         self.topics.contains_key(&topic) || self.retained_topics.contains_key(&topic)
+    }
+
+    /// Whether this deleted topic is a restored one that is about to get the name of another.
+    pub fn is_pending_replacement(&self, topic: TopicId) -> bool {
+        let load = self.backup.loads.get(&topic);
+        let is_pending = load.is_some_and(|it| it.at_ms.is_some() && it.is_pending());
+        let deleted = self.retained_topics.get(&topic).filter(|_| is_pending);
+        let wanted = deleted.and_then(|it| it.record.name.strip_prefix(REPLACEMENT_PREFIX));
+        wanted.is_some_and(|name| !self.topic_ids.contains_key(name))
     }
 
     /// The name in the topic's directories, which stays when it is undeleted under another one.

@@ -89,6 +89,7 @@ pub(super) fn event() -> MetadataEvent {
         plan: Some(plan()),
         loaded_partitions: 1,
         is_finished: true,
+        is_completed: true,
     };
     MetadataEvent::BackupChanged(BackupImage {
         sequence: 27,
@@ -99,7 +100,7 @@ pub(super) fn event() -> MetadataEvent {
 }
 
 /// Those that [`command`] lacks, by their names.
-pub(super) fn changes() -> [(&'static str, BackupChange); 6] {
+pub(super) fn changes() -> [(&'static str, BackupChange); 7] {
     let topic = NewTopic {
         name: "rescued".to_owned(),
         id: NEW_TOPIC,
@@ -130,6 +131,7 @@ pub(super) fn changes() -> [(&'static str, BackupChange); 6] {
         ("FinishRestore", BackupChange::FinishRestore { sequence: 9 }),
         ("RecordLoss", loss),
         ("ReportProgress", progress),
+        ("CompleteRestore", BackupChange::CompleteRestore(NEW_TOPIC)),
     ]
 }
 

@@ -32,12 +32,18 @@ pub(super) fn apply(change: &mut Change, wanted: &BackupChange) -> Result<(), Co
                 plan: None,
                 loaded_partitions: 0,
                 is_finished: false,
+                is_completed: false,
             };
             begin_load(change, &mut backup, topic, load)?;
         }
         BackupChange::FinishLoad(topic) => {
             if let Some(load) = backup.loads.get_mut(topic) {
                 load.is_finished = true;
+            }
+        }
+        BackupChange::CompleteRestore(topic) => {
+            if let Some(load) = backup.loads.get_mut(topic) {
+                load.is_completed = true;
             }
         }
         BackupChange::ReportProgress { topic, partitions } => {
@@ -132,8 +138,14 @@ fn begin_load(
     if backup.restorable().is_none() {
         return refuse("the cluster has no backup");
     }
-    if backup.unfinished_loads().count() >= REQUESTS_MAX {
-        return refuse("too many topics are being loaded; wait for one of them");
+    if backup.loads.len() >= REQUESTS_MAX {
+        let exists = |topic: &TopicId| change.image.is_live_or_retained(*topic);
+        (backup.loads).retain(|topic, it| !it.is_finished || it.is_pending() && exists(topic));
+    }
+    if backup.loads.len() >= REQUESTS_MAX {
+        return refuse(
+            "too many topics are being restored; wait for one, repeat its interrupted command, or purge it",
+        );
     }
     let deleted = change.image.retained_topics.get(&load.source);
     let deleted = deleted.filter(|_| load.at_ms.is_some());
@@ -146,9 +158,6 @@ fn begin_load(
     let topic = topics::create_in_epochs(change, new, &epochs)?;
     for (number, _) in (0..).zip(&topic.partitions) {
         clear_isr(change, (topic.id, number));
-    }
-    if backup.loads.len() >= REQUESTS_MAX {
-        backup.loads.retain(|_, it| !it.is_finished);
     }
     backup.loads.insert(topic.id, load);
     Ok(())

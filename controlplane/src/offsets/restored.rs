@@ -1,11 +1,11 @@
 //! Gives the groups their offsets on a topic that is restored to an earlier time (feature level 12).
 //!
-//! No group is created, and no offset is replaced. So a command may be repeated, and the offsets of
-//! that time win over the current ones that follow them.
+//! No offset is replaced. So a command may be repeated, and the offsets of that time win over the
+//! current ones that follow them. A group that was deleted since is created again.
 
 use super::{OffsetsState, committed_offset};
 use control_api::backup::RestoredOffsets;
-use control_api::groups::PartitionOffset;
+use control_api::groups::{Authority, PartitionOffset};
 use control_api::ids::TopicId;
 use control_api::message::{CommittedOffset, ControlError};
 use control_api::offsets_export::{ExportPage, ShareStart};
@@ -53,12 +53,13 @@ impl OffsetsState {
         offsets: &[CommittedOffset],
         wanted: &RestoredOffsets,
     ) -> Result<(), ControlError> {
-        let Some(group) = self.groups.get(name).filter(|it| !it.is_share_group()) else {
+        let group = self.groups.get(name);
+        if offsets.is_empty() || group.is_some_and(|it| it.is_share_group()) {
             return Ok(());
-        };
+        }
         let is_new = |it: &&CommittedOffset| {
             let key = (wanted.topic, it.partition);
-            !group.offsets.contains_key(&key)
+            group.is_none_or(|group| !group.offsets.contains_key(&key))
         };
         let added = offsets.iter().filter(is_new).filter_map(|it| {
             Some(PartitionOffset {
@@ -73,7 +74,7 @@ impl OffsetsState {
         });
         let added = Vec::from_iter(added);
         // The lowest authority that is still accepted, so that every later commit wins.
-        let by = group.offsets_deleted;
+        let by = group.map(|it| it.offsets_deleted).unwrap_or_default();
         self.commit_offsets(name, by, &added)
     }
 
@@ -83,8 +84,11 @@ impl OffsetsState {
         starts: &[ShareStart],
         wanted: &RestoredOffsets,
     ) -> Result<(), ControlError> {
-        if !self.groups.get(name).is_some_and(|it| it.is_share_group()) {
+        if starts.is_empty() || self.groups.get(name).is_some_and(|it| !it.is_share_group()) {
             return Ok(());
+        }
+        if !self.knows(name) {
+            self.reset_shares(name, Authority::default(), &ShareReset::default())?;
         }
         let added = starts.iter().filter_map(|it| {
             let partition = (wanted.topic, it.partition.1);
@@ -159,7 +163,7 @@ mod tests {
         assert_eq!(offsets("old"), [900, 30]);
         assert_eq!(offsets("ahead"), [900, 100]);
         assert_eq!(offsets("within"), [70, 70]);
-        assert!(!state.knows("deleted"));
+        assert_eq!(offsets("deleted"), [30]);
         let starts = |group| Vec::from_iter(state.shares.summaries(group, None).map(|it| it.start));
         assert_eq!(starts("old-queue"), [900, 20]);
         assert_eq!(starts("queue"), [900, 100]);

@@ -195,8 +195,8 @@ pub(super) async fn load_topic(
 pub(super) enum LoadSource {
     /// The lost or current ones of these partitions. `None` for all.
     Latest(Option<Vec<u32>>),
-    /// Those of the last cut before this time.
-    Earlier(i64),
+    /// Those of the last cut before this time, for so many partitions.
+    Earlier { at_ms: i64, partitions: usize },
 }
 
 /// For a loaded topic. Retention would delete old records before anybody has read them.
@@ -216,15 +216,16 @@ pub(super) async fn begin_load(
     from: LoadSource,
 ) -> anyhow::Result<TopicId> {
     let mut configs = keeping_configs(source.configs.clone());
+    let mut count = source.partitions.len();
     let (partitions, at_ms) = match from {
         LoadSource::Latest(partitions) => (partitions, None),
-        LoadSource::Earlier(at_ms) => {
+        LoadSource::Earlier { at_ms, partitions } => {
+            count = partitions;
             // Turning compaction on may have been the mistake.
             configs.insert("cleanup.policy".to_owned(), "delete".to_owned());
             (None, Some(at_ms))
         }
     };
-    let count = source.partitions.len();
     let mut numbers = partitions.iter().flatten();
     if let Some(number) = numbers.find(|it| **it as usize >= count) {
         bail!("it has no partition {number}");
@@ -248,6 +249,21 @@ pub(super) async fn begin_load(
     };
     client.call(ChangeBackup(change), ASK_TIME_MAX).await?;
     Ok(id)
+}
+
+pub(super) async fn await_plan(
+    client: &ControlClient,
+    id: TopicId,
+    wait: Duration,
+) -> anyhow::Result<LoadPlan> {
+    let plan = Cell::new(None);
+    let is_done = |image: &MetadataImage| {
+        let load = image.backup.loads.get(&id);
+        plan.set(load.and_then(|it| it.plan.clone()));
+        load.is_none_or(|it| it.plan.is_some() || it.is_finished)
+    };
+    wait_for(client, wait, "the load", is_done).await?;
+    plan.take().context("the new topic was deleted")
 }
 
 /// `progress` gets a line whenever the load has advanced.
@@ -282,7 +298,7 @@ pub(super) async fn await_load(
 }
 
 /// How many partitions of a loaded topic have found an object missing or corrupt.
-pub(super) async fn count_gaps(client: &ControlClient, id: TopicId) -> anyhow::Result<usize> {
+async fn count_gaps(client: &ControlClient, id: TopicId) -> anyhow::Result<usize> {
     let mut losses = client.call(DescribeStorage, ASK_TIME_MAX).await?.losses;
     losses.retain(|(topic, _, loss)| *topic == id && loss.cause == LossCause::IncompleteBackup);
     Ok(losses.len())

@@ -111,7 +111,15 @@ pub async fn wait_for_restore(
 ) -> anyhow::Result<()> {
     let deadline = Instant::now() + wait;
     let mut shown = String::new();
-    while let Some(reason) = awaited(&metadata(client).await?) {
+    loop {
+        // An election must not end a wait of hours.
+        let reason = match metadata(client).await {
+            Ok(image) => awaited(&image),
+            Err(error) => Some(format!("the controllers ({error:#})")),
+        };
+        let Some(reason) = reason else {
+            return Ok(());
+        };
         ensure!(
             Instant::now() < deadline,
             "the restore continues, and waits for {reason}; `millrace status` shows when it has ended"
@@ -122,7 +130,6 @@ pub async fn wait_for_restore(
         }
         sleep(LOOK_PAUSE).await;
     }
-    Ok(())
 }
 
 fn awaited(image: &MetadataImage) -> Option<String> {

@@ -1,25 +1,22 @@
 //! Restores a topic to an earlier time, from the history of the backup.
 //!
-//! A replacement is loaded under another name, so the live topic stays until that has succeeded.
-//! Both are then deleted, and the loaded one is undeleted. The metadata shows how far a command has
-//! come, so a repetition continues it.
+//! A replacement is loaded under another name, so the live topic stays until that has succeeded. The
+//! metadata shows how far a command has come, so a repetition continues it.
 
 use super::answers::{Answer, Form};
 use super::backup::{self, LoadSource, size};
+use super::replacement::{check_replaceable, replace};
 use super::time::format_time;
 use super::waiting::{ASK_TIME_MAX, metadata, whole_metadata};
-use crate::proposal::check_unprotected;
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use config_tables::backup::{BackupConfig, HISTORY_MS};
-use config_tables::deletion::DeletionConfig;
-use control_api::backup::{EarlierTopic, LoadPlan, replacement_name};
-use control_api::calls::{AlterConfigs, DeleteTopics, PurgeTopics, RestoreTopic};
+use control_api::backup::{BackupChange, EarlierTopic, LoadPlan, replacement_name};
+use control_api::calls::{AlterConfigs, ChangeBackup, DeleteTopics, DescribeStorage, PurgeTopics};
 use control_api::client::ControlClient;
 use control_api::ids::TopicId;
 use control_api::image::{MetadataImage, TopicRecord};
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource};
 use control_api::retained::Purge;
-use control_api::tiering::TopicRestore;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,8 +26,6 @@ use tokio::time::{Instant, sleep};
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
 /// A time after the last cut waits this long for the next one, which may have begun before it.
 const CUT_WAIT: Duration = Duration::from_secs(60);
-/// The name stays reserved for a minute.
-const UNDELETION_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// What `topic restore` is asked for.
 pub struct TimeRestoreRequest<'a> {
@@ -56,7 +51,7 @@ pub async fn restore_topic_at(
     let loading_name = request.new_name.map(str::to_owned);
     let loading_name = loading_name.unwrap_or_else(|| replacement_name(name));
     let is_own = |id: TopicId| {
-        let load = image.backup.loads.get(&id);
+        let load = image.backup.loads.get(&id).filter(|it| !it.is_completed);
         load.is_some_and(|it| it.source == source.id && it.at_ms == Some(request.at_ms))
     };
     // With its name still in use, the loaded topic was deleted to give it up.
@@ -66,24 +61,22 @@ pub async fn restore_topic_at(
     let live = [name, &loading_name].map(|it| image.topic(it));
     let mut candidates = live.into_iter().flatten().chain(interrupted);
     let begun = candidates.find(|it| is_own(it.id));
-    let must_replace = request.new_name.is_none() && begun.is_none_or(|it| it.name != name);
+    let is_replacement = request.new_name.is_none();
+    let time = format_time(request.at_ms);
     if begun.is_none() {
         check_unused(&image, &loading_name)?;
         await_history(client, request.at_ms, &progress).await?;
     }
-    if must_replace {
+    if is_replacement && begun.is_none_or(|it| it.name != name) {
         check_replaceable(&image, name)?;
         confirm(&format!(
-            "replaces topic {name} with its records, configs and groups' offsets of {}. Stop its clients first. The present topic can be undeleted",
-            format_time(request.at_ms)
+            "replaces topic {name} with its records, configs and groups' offsets of {time}. The present topic can be undeleted, unless a broker is short of space"
         ))?;
     }
+    progress(&format!("restoring the last backup before {time}"));
     let id = match begun {
         Some(topic) => topic.id,
-        None => {
-            let from = LoadSource::Earlier(request.at_ms);
-            backup::begin_load(client, source, &loading_name, from).await?
-        }
+        None => begin(client, source, &loading_name, request).await?,
     };
     let plan = backup::await_load(client, id, request.wait, &progress).await?;
     let earlier = plan.earlier.as_ref().filter(|it| it.partitions > 0);
@@ -91,20 +84,22 @@ pub async fn restore_topic_at(
         discard(client, id).await?;
         bail!("the backup has no copy of it from that time; check when it was created");
     };
-    let faults = describe_faults(earlier, backup::count_gaps(client, id).await?);
-    if must_replace {
+    let mut faults = find_faults(client, id, earlier).await?;
+    let mut configs = earlier.configs.clone();
+    if is_replacement {
         ensure!(
             faults.is_empty(),
             "it was not replaced, because {}. Topic {loading_name} has what could be restored; delete it before you try another time",
             faults.join(", and ")
         );
-        replace(client, name, id).await?;
-    }
-    let mut configs = earlier.configs.clone();
-    if request.new_name.is_some() {
+        let replaced = replace(client, name, id).await;
+        replaced
+            .map_err(|it| anyhow!("{it:#}. To continue, repeat the command with --at {time}"))?;
+        faults = find_faults(client, id, earlier).await?;
+    } else {
         configs = backup::keeping_configs(configs);
     }
-    set_configs(client, id, configs).await?;
+    complete(client, id, configs).await?;
     let text = match form {
         Form::Json => {
             let object = json!({
@@ -112,12 +107,12 @@ pub async fn restore_topic_at(
                 "time": format_time(plan.recovery_point_ms),
                 "snapshot": earlier.snapshot,
                 "bytes": plan.bytes,
-                "replaced": request.new_name.is_none(),
+                "replaced": is_replacement,
                 "problems": faults,
             });
             format!("{object:#}\n")
         }
-        Form::Table => describe(name, &plan, request.new_name.is_some(), &faults),
+        Form::Table => describe(name, &plan, !is_replacement, &faults),
     };
     Ok(Answer {
         text,
@@ -142,7 +137,8 @@ fn check_unused(image: &MetadataImage, name: &str) -> anyhow::Result<()> {
     let Some(topic) = image.topic(name) else {
         return Ok(());
     };
-    match image.backup.loads.get(&topic.id).and_then(|it| it.at_ms) {
+    let load = image.backup.loads.get(&topic.id);
+    match load.filter(|it| !it.is_completed).and_then(|it| it.at_ms) {
         Some(ms) => bail!(
             "topic {name} is a restore to another time; continue that with --at {}, or delete it",
             format_time(ms)
@@ -186,45 +182,27 @@ async fn await_history(
     }
 }
 
-fn check_replaceable(image: &MetadataImage, name: &str) -> anyhow::Result<()> {
-    let config = DeletionConfig::resolve(image.broker_configs.get(&None));
-    ensure!(
-        config.retention_ms > 0,
-        "--replace needs deleted topics to be retained, but deleted.topic.retention.ms is 0; use --as"
-    );
-    let Some(topic) = image.topic(name) else {
-        return Ok(());
-    };
-    let mirrored = image.mirrors.topics.get(&topic.id);
-    ensure!(
-        mirrored.is_none_or(|it| it.is_writable()),
-        "a mirror is copying it; use --as"
-    );
-    Ok(check_unprotected(image, topic.id, "replace it")?)
-}
-
-/// One request deletes both topics, which reserves the name against automatic creation.
-async fn replace(client: &ControlClient, name: &str, loaded: TopicId) -> anyhow::Result<()> {
-    let image = whole_metadata(client).await?;
-    check_replaceable(&image, name)?;
-    let live = image.topic(name).map(|it| it.id);
-    let mut topics = Vec::from_iter(live.into_iter().chain([loaded]));
-    topics.retain(|it| image.topics.contains_key(it));
-    let results = client.call(DeleteTopics { topics }, ASK_TIME_MAX).await?;
-    let interrupted = "the replacement was interrupted; repeat the command";
-    for result in results {
-        result.context(interrupted)?;
+/// Begins the load, and returns once its plan is known. Only the plan says how many partitions the
+/// topic had, so a topic that has got more since is created a second time.
+async fn begin(
+    client: &ControlClient,
+    source: &TopicRecord,
+    name: &str,
+    request: &TimeRestoreRequest<'_>,
+) -> anyhow::Result<TopicId> {
+    let mut partitions = source.partitions.len();
+    loop {
+        let at_ms = request.at_ms;
+        let from = LoadSource::Earlier { at_ms, partitions };
+        let id = backup::begin_load(client, source, name, from).await?;
+        let plan = backup::await_plan(client, id, request.wait).await?;
+        let earlier = plan.earlier.map_or(0, |it| it.partitions as usize);
+        if earlier == 0 || earlier >= partitions {
+            return Ok(id);
+        }
+        discard(client, id).await?;
+        partitions = earlier;
     }
-    let undeletion = RestoreTopic(TopicRestore {
-        name: loaded.to_string(),
-        new_name: name.to_owned(),
-        new_id: TopicId::random(rand::random),
-    });
-    let results = client.call(undeletion, UNDELETION_TIME_MAX).await;
-    for result in results.context(interrupted)? {
-        result.context(interrupted)?;
-    }
-    Ok(())
 }
 
 async fn discard(client: &ControlClient, topic: TopicId) -> anyhow::Result<()> {
@@ -238,11 +216,16 @@ async fn discard(client: &ControlClient, topic: TopicId) -> anyhow::Result<()> {
     Ok(client.call(PurgeTopics(purge), ASK_TIME_MAX).await?)
 }
 
-async fn set_configs(
+/// Sets the configs, unless another command has completed the restore.
+async fn complete(
     client: &ControlClient,
     topic: TopicId,
     configs: BTreeMap<String, String>,
 ) -> anyhow::Result<()> {
+    let loads = metadata(client).await?.backup.loads;
+    if loads.get(&topic).is_none_or(|it| it.is_completed) {
+        return Ok(());
+    }
     let set = |(name, value)| ConfigOperation::Set(name, value);
     let change = ConfigChange {
         resource: ConfigResource::Topic(topic),
@@ -257,17 +240,24 @@ async fn set_configs(
     for result in client.call(call, ASK_TIME_MAX).await.context(failed)? {
         result.context(failed)?;
     }
-    Ok(())
+    let completion = ChangeBackup(BackupChange::CompleteRestore(topic));
+    Ok(client.call(completion, ASK_TIME_MAX).await?)
 }
 
-fn describe_faults(earlier: &EarlierTopic, gaps: usize) -> Vec<String> {
+async fn find_faults(
+    client: &ControlClient,
+    topic: TopicId,
+    earlier: &EarlierTopic,
+) -> anyhow::Result<Vec<String>> {
+    let losses = client.call(DescribeStorage, ASK_TIME_MAX).await?.losses;
+    let lost = losses.iter().filter(|(id, ..)| *id == topic).count();
     let behind = earlier.behind_partitions;
     let faults = [
-        (gaps > 0).then(|| format!("{gaps} partitions lack objects of the backup")),
+        (lost > 0).then(|| format!("{lost} partitions lack records; see `millrace losses`")),
         (behind > 0).then(|| format!("the backup of {behind} partitions was behind at that time")),
         (earlier.lacks_offsets).then(|| "some groups' offsets could not be restored".to_owned()),
     ];
-    faults.into_iter().flatten().collect()
+    Ok(faults.into_iter().flatten().collect())
 }
 
 fn describe(name: &str, plan: &LoadPlan, is_copy: bool, faults: &[String]) -> String {

@@ -33,7 +33,7 @@ pub(crate) async fn take_step(
     }
     if !node.meta.memory.is_blank() {
         return Err(refusal(
-            "the controllers already have a cluster; start them with empty directories, and do not run `millrace quorum init`",
+            "the controllers already have a cluster. If an earlier restore has formed it, that continues, and `millrace status` shows its end. A new restore needs empty controllers, without `millrace quorum init`",
         ));
     }
     if let RestoreStep::Upload {

@@ -64,6 +64,9 @@ controllers:
   affinity: {}
   priorityClassName: ""
 
+# Whether the install forms a new cluster. Turn it off to restore one with `millrace restore`.
+formCluster: true
+
 # The job that sets clusterConfig and creates the administrator. It has the controllers' nodeSelector and tolerations.
 job:
   # As a hook, the job is replaced at each upgrade, and Helm waits for it. Turn this off to apply the output of `helm template`.

@@ -1,4 +1,4 @@
-{{- if .Release.IsInstall }}
+{{- if and .Release.IsInstall .Values.formCluster }}
 {{- /* The network policies admit pods with these labels. */}}
 {{- $labels := include "millrace.labels" (list . "defaults") -}}
 # Forms the cluster, and leaves an existing one as it is. It is no hook, because `helm install --wait` runs those only when all pods are ready.
