@@ -132,7 +132,10 @@ def test_what_compaction_retention_and_trimming_have_removed_is_restored(site):
 @pytest.mark.parametrize("site", [3], indirect=True)
 def test_a_replacement_is_throttled_can_be_repeated_and_keeps_its_name_from_a_producer(site):
     site.create_topic("prices", 2, ["max.message.bytes=777777", "deletion.protection=true"])
-    site.produce("prices", range(20), 2)
+    # The second piece of each partition waits for the throttle.
+    site.produce("prices", range(10), 2)
+    site.wait_for_backup()
+    site.produce("prices", range(10, 20), 2)
     commit(site, "billing", "prices", 12)
     before = backed_up_time(site)
     site.produce("prices", range(20, 30), 2)

@@ -91,6 +91,10 @@ pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>) {
         let mut objects = Vec::from_iter(topics.filter_map(|(_, it)| topic_plan(&image, it)));
         objects.extend(cluster_plan(&image));
         let is_idle = objects.is_empty() && loads.wanted.borrow().is_empty();
+        // Here, so that a load which is waiting gets a new rate too.
+        let config = BalancerConfig::resolve(image.broker_configs.get(&None));
+        let rate = &shard.partitions.remote.store.load_rate;
+        rate.set(shard.io.now(), config.bytes_per_second);
         loader.read_plans(objects).await;
         loader.start_loads();
         let changed = loads.changed.changed_since(seen);
@@ -313,9 +317,7 @@ impl<I: Io> Load<'_, I> {
     /// Limits a topic's load as the balancer limits a move: by a rate, and by the free space.
     async fn admit(&self, bytes: usize) -> Result<()> {
         let shard = self.shard;
-        let config = shard.with_image(|it| BalancerConfig::resolve(it.broker_configs.get(&None)));
         let rate = &shard.partitions.remote.store.load_rate;
-        rate.set(shard.io.now(), config.bytes_per_second);
         rate.admit(&shard.io, bytes).await;
         let volume = shard.io.volume_bytes(&shard.data).await;
         let has_space = volume.is_none_or(|it| {
