@@ -113,6 +113,15 @@ def test_a_replica_that_catches_up_is_held_to_the_rate_that_an_operator_has_set(
     wait_until(lambda: sorted(partitions(cluster, topic)[0].isrs) == [1, 2], "the replica to be in sync")
 
 
+def watermarks(consumer, place):
+    """None if the new leader has not yet received its election. librdkafka does not retry this call."""
+    try:
+        return consumer.get_watermark_offsets(place, timeout=20)
+    except confluent_kafka.KafkaException as error:
+        assert error.args[0].code() == confluent_kafka.KafkaError.NOT_LEADER_FOR_PARTITION
+        return None
+
+
 def test_deleted_records_do_not_come_back_with_another_leader(cluster, topic):
     create(cluster, topic, [[3, 1, 2]])
     fill(cluster, topic, 1)
@@ -122,7 +131,7 @@ def test_deleted_records_do_not_come_back_with_another_leader(cluster, topic):
     cluster.kill("broker", 3)
     wait_until(lambda: partitions(cluster, topic)[0].leader not in (3, -1), "another leader")
     consumer = confluent_kafka.Consumer({"bootstrap.servers": cluster.bootstrap, "group.id": topic})
-    assert consumer.get_watermark_offsets(place, timeout=20) == (7, 10)
+    assert wait_until(lambda: watermarks(consumer, place), "the leader to answer") == (7, 10)
     consumer.close()
     cluster.start("broker", 3)
 

@@ -156,7 +156,11 @@ def test_a_topic_is_not_undeleted_by_accident_while_its_only_replica_is_down(clu
     assert read(topic) == records
 
 
-def test_purging_erases_a_deleted_topic_also_on_a_broker_that_was_down(cluster, topic):
+@pytest.mark.parametrize("has_old_image", [False, True])
+def test_purging_erases_a_deleted_topic_also_on_a_broker_that_was_down(cluster, topic, has_old_image):
+    """A broker stores its metadata with a delay, so it can have files of a topic that its image lacks."""
+    image = cluster.data / "broker-1" / "metadata.image"
+    old_image = image.read_bytes()
     fill(topic)
     output("topic", "delete", topic)
     assert "add --yes" in error("topic", "delete", "--purge", topic)
@@ -167,6 +171,8 @@ def test_purging_erases_a_deleted_topic_also_on_a_broker_that_was_down(cluster, 
     assert [path.split("/")[0] for path in files(cluster, topic)] == ["broker-1"]
     assert "it was not deleted" in error("topic", "undelete", topic)
     assert "not among the deleted topics" in error("topic", "delete", "--purge", "--yes", topic)
+    if has_old_image:
+        image.write_bytes(old_image)
     cluster.start("broker", 1)
     wait_until(lambda: not files(cluster, topic), "the files to go")
 

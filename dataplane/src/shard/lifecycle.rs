@@ -419,13 +419,12 @@ pub(super) async fn review_directories<I: Io>(shard: Rc<Shard<I>>) {
         shard.placement.claim(found.key) == shard.id
             && (found.is_erasing || !is_placed_here(&shard, found.key))
     };
-    let retained_before = shard.retained_at_start.take();
+    let deleted_before = shard.deleted_at_start.take();
     for found in strays::find(&shard.io, &shard.data, is_wanted).await {
         let topic = found.key.topic;
         let is_retained = shard.with_image(|image| {
-            let was_retained =
-                retained_before.contains(&topic) && !image.topics.contains_key(&topic);
-            was_retained || image.retained_topics.contains_key(&topic)
+            let was_deleted = deleted_before.contains(&topic) && !image.topics.contains_key(&topic);
+            was_deleted || image.retained_topics.contains_key(&topic)
         });
         let fate = if is_retained {
             Fate::Retain

@@ -143,8 +143,8 @@ pub struct Shard<I: Io> {
     load_history: RefCell<LoadHistory>,
     /// Deleted topics of which this shard still holds partitions.
     deleted_topics: RefCell<BTreeSet<TopicId>>,
-    /// The deleted topics that any metadata has retained since the start, until it is complete.
-    retained_at_start: RefCell<BTreeSet<TopicId>>,
+    /// The topics that any metadata has shown as deleted since the start, until it is complete.
+    deleted_at_start: RefCell<BTreeSet<TopicId>>,
     /// The replicas of undeleted topics that are yet to be opened.
     undeleted: RefCell<BTreeSet<PartitionKey>>,
     is_reviewing_retention: Cell<bool>,
@@ -261,7 +261,7 @@ impl<I: Io> Shard<I> {
             placement: parts.placement,
             load_history: RefCell::default(),
             deleted_topics: RefCell::default(),
-            retained_at_start: RefCell::default(),
+            deleted_at_start: RefCell::default(),
             undeleted: RefCell::default(),
             is_reviewing_retention: Cell::new(false),
             routing_generation: Cell::new(0),

@@ -85,8 +85,9 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, before: &MetadataImag
         .set_delay_ms(linger_ms.unwrap_or_default());
     let was_complete = shard.metadata.complete.replace(metadata.complete);
     if !was_complete {
-        let retained = image.retained_topics.keys();
-        shard.retained_at_start.borrow_mut().extend(retained);
+        // The stored image may be older than a topic that has files here.
+        let deleted = image.retained_topics.keys().chain(&metadata.deleted);
+        shard.deleted_at_start.borrow_mut().extend(deleted);
     }
     let take = |topic: &TopicRecord| {
         let mut config = topic_config(image, topic, &configs);
