@@ -49,15 +49,24 @@ impl JournalDevice {
         self.writes_in_flight.fetch_sub(1, Relaxed);
     }
 
-    /// Takes in a successful write. Returns whether it has waited in a queue.
+    /// A write that began then has waited in a queue if it is in flight at the returned time.
+    pub(super) fn queued_after(&self, began: Instant) -> Option<Instant> {
+        let lowest = self.latency_nanos(began)?;
+        Some(began.after_nanos(QUEUED_FACTOR * lowest + QUEUED_MARGIN_NANOS))
+    }
+
+    /// Takes in a successful write. Returns whether its end was seen so late that it was queued.
     pub(super) fn measure(&self, began: Instant, now: Instant) -> bool {
         let nanos = now.nanos_since(began);
-        let known = self.latency_nanos(began);
-        if known.is_none_or(|lowest| nanos < lowest) {
+        let is_late = self.queued_after(began).is_some_and(|it| now > it);
+        if self
+            .latency_nanos(began)
+            .is_none_or(|lowest| nanos < lowest)
+        {
             self.lowest_nanos.store(nanos, Relaxed);
         }
         self.note_busy(now);
-        known.is_some_and(|lowest| nanos > QUEUED_FACTOR * lowest + QUEUED_MARGIN_NANOS)
+        is_late
     }
 
     pub(super) fn is_loaded(&self) -> bool {

@@ -47,15 +47,17 @@ impl Saturation {
         self.is_full
     }
 
-    /// Takes in a successful journal write, before the device is told of its end.
+    /// Takes in a successful journal write, before the device is told of its end. With
+    /// `may_be_prompt`, it may have ended in time while the shard was not running.
     pub(super) fn note_write(
         &mut self,
         device: &JournalDevice,
         bytes: usize,
         began: Instant,
         now: Instant,
+        may_be_prompt: bool,
     ) {
-        let was_queued = device.measure(began, now);
+        let was_queued = device.measure(began, now) && !may_be_prompt;
         match &mut self.queue {
             _ if self.is_full || !was_queued => self.queue = None,
             _ if !device.is_loaded() => {}
@@ -138,6 +140,7 @@ mod tests {
         device: JournalDevice,
         saturation: Saturation,
         now: Instant,
+        is_throttled: bool,
     }
 
     impl Shard {
@@ -151,7 +154,13 @@ mod tests {
                 let began = self.now;
                 self.now = began.after_ms(ms);
                 self.device.begin_write(bytes);
-                (self.saturation).note_write(&self.device, bytes, began, self.now);
+                (self.saturation).note_write(
+                    &self.device,
+                    bytes,
+                    began,
+                    self.now,
+                    self.is_throttled,
+                );
                 self.device.end_write(bytes);
             }
             self.saturation.is_full()
@@ -183,6 +192,14 @@ mod tests {
             assert!(!shard.write(1, 500));
             assert!(!shard.write(4, 10));
         }
+    }
+
+    #[test]
+    fn a_shard_that_waits_for_the_cpu_does_not_fill_the_device() {
+        let mut shard = Shard::default();
+        shard.write(1, 1);
+        shard.is_throttled = true;
+        assert!(!shard.write(100, 10));
     }
 
     #[test]

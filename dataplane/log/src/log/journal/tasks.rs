@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::io;
+use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
@@ -228,9 +229,22 @@ impl<I: Io> Tasks<I> {
             let writing = self
                 .io
                 .write(&self.files.journal, at, leases, WriteDurability::Synced);
-            if self.attempt(writing, bytes).await {
+            let mut attempt = pin!(self.attempt(writing, bytes));
+            // A shard that waits for the CPU sees every write end late. Only one that is seen in
+            // flight shows a queue. The timer would be wasted on a light load.
+            let queued_after = self.device.queued_after(began);
+            let prompt = match queued_after.filter(|_| self.device.is_loaded()) {
+                Some(deadline) => select::until(&self.io, deadline, attempt.as_mut()).await,
+                None => None,
+            };
+            let is_written = match prompt {
+                Some(is_written) => is_written,
+                None => attempt.await,
+            };
+            if is_written {
+                let now = self.io.now();
                 let mut saturation = journal.saturation.borrow_mut();
-                saturation.note_write(&self.device, bytes, began, self.io.now());
+                saturation.note_write(&self.device, bytes, began, now, prompt.is_some());
                 return true;
             }
             // The segments may still be writable, and logs that find they are not will stall and hand their partitions over.

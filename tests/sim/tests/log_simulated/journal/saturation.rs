@@ -5,14 +5,14 @@ use super::*;
 const VALUE_BYTES: usize = 16_000;
 const IN_FLIGHT_MAX: i64 = 5;
 
-/// Offers each log a batch every 10 ms. Returns the bytes that were written as a
+/// Offers each log a batch in every round. Returns the bytes that were written as a
 /// percentage of the appended ones.
-fn written_percent(shard: &Shard, rounds: usize) -> u64 {
+fn written_percent(shard: &Shard, rounds: usize, round_ms: u64) -> u64 {
     shard.shared.take_write_counts();
     let batch = one(&value(0, VALUE_BYTES));
     let producing = async {
         for _ in 0..rounds {
-            let next_round = shard.io.now().after_ms(10);
+            let next_round = shard.io.now().after_ms(round_ms);
             for log in &shard.logs {
                 let oldest = Offset(log.log_end().0 + 1 - IN_FLIGHT_MAX);
                 log.wait(oldest, Level::Flushed).await.unwrap();
@@ -90,8 +90,8 @@ fn busy_logs_leave_the_journal_only_while_it_saturates_the_disk() {
         shard.pass(2_000);
         simulation.slow_disk(HOST, slowness);
         simulation.limit_disk_rate(HOST, bytes_per_second);
-        written_percent(&shard, 60);
-        let percent = written_percent(&shard, 40);
+        written_percent(&shard, 60, 10);
+        let percent = written_percent(&shard, 40, 10);
         assert!(
             expected.contains(&percent),
             "{slowness}, {bytes_per_second:?}: {percent}"
@@ -102,4 +102,24 @@ fn busy_logs_leave_the_journal_only_while_it_saturates_the_disk() {
     let acknowledged = ends(&shard);
     simulation.crash(HOST, CrashKind::PowerLost);
     assert_eq!(ends(&Shard::boot(&simulation, config())), acknowledged);
+}
+
+#[test]
+fn a_shard_under_a_cpu_limit_stays_in_the_journal() {
+    let (simulation, shard) = start();
+    simulation.limit_disk_rate(HOST, Some(500_000_000));
+    let scheduler = simulation.boot("scheduler");
+    let clock = scheduler.clone();
+    let throttled = shard.io.clone();
+    scheduler.spawn(async move {
+        loop {
+            clock.sleep_until(clock.now().after_nanos(100_000)).await;
+            throttled.stop();
+            clock.sleep_until(clock.now().after_ms(10)).await;
+            throttled.go_on();
+        }
+    });
+    written_percent(&shard, 20, 0);
+    let percent = written_percent(&shard, 10, 0);
+    assert!(percent >= 180, "{percent}");
 }
