@@ -17,7 +17,7 @@ use std::rc::Rc;
 const ATTEMPT_MS_MAX: u64 = 10_000;
 const RETRY_MS: u64 = 200;
 
-pub(super) fn of(image: &MetadataImage, key: PartitionKey) -> &[Marker] {
+pub(crate) fn of(image: &MetadataImage, key: PartitionKey) -> &[Marker] {
     let state = image.replica_state(key.topic, key.partition.unsigned_abs());
     state.map_or(&[], |it| &it.missed_markers)
 }

@@ -234,9 +234,9 @@ impl Backup {
     }
 
     /// For a cluster that is healthy again, before its history is shortened.
-    pub(super) fn check_loads(&mut self, cluster: &Cluster) {
+    pub(super) fn check_loads(&mut self, cluster: &mut Cluster) {
         wait_for_requests(cluster);
-        self.history.finish(cluster);
+        self.history.finish(cluster, &self.work);
     }
 
     /// The cluster is healthy and idle, so the backup must catch up.
@@ -266,7 +266,7 @@ impl Backup {
         );
         let now_ms = cluster.clients.wall_clock_ms();
         restore.check(&self.work, &self.timeline.borrow(), now_ms);
-        self.last_records.check(&restore);
+        self.last_records.check(&self.work, &restore);
         cluster.coverage.count(Effect::BackupRestored);
         if cluster.draw(6) == 0 {
             check_next_generation(&copy, &restore);

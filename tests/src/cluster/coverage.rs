@@ -123,6 +123,9 @@ pub enum Effect {
     /// A restore ended a transaction that was open at the cut.
     RestoreWroteMarker,
     TopicUndeleted,
+    /// A broker lost its disk or its power, or had a full disk, while the topic was deleted.
+    DeletedTopicSurvivedLoss,
+    TopicReplaced,
     /// A transaction had ended while one of its topics was deleted.
     MarkerMissedWhileDeleted,
     RetainedTopicErased,

@@ -17,7 +17,10 @@ use super::by_id::Place;
 use super::checks::restored::{Restore, RestoredLog};
 use super::committed::{self, Committed, call};
 use super::coverage::Effect;
+use super::kinds::Kind;
 use super::transactional::calls::GROUP;
+use super::undeletion;
+use super::workload::Work;
 
 pub const DAY_MS: u64 = 86_400_000;
 const LENGTHS_MS: [u64; 5] = [0, 4_000, 15_000, DAY_MS, DAY_MS];
@@ -161,7 +164,7 @@ impl History {
     }
 
     /// The cluster is healthy, and its loads have ended.
-    pub(super) fn finish(&mut self, cluster: &Cluster) {
+    pub(super) fn finish(&mut self, cluster: &mut Cluster, work: &Work) {
         self.note_losses(cluster);
         let image = cluster.control.borrow().image().clone();
         for load in &self.loads {
@@ -170,6 +173,14 @@ impl History {
             let earlier = plan.earlier.as_ref().unwrap();
             if image.is_live_or_retained(load.source) && self.has_cut(earlier, cut) {
                 self.check_topic(cluster, load, cut);
+                if work.habits.kinds.has(Kind::Undelete) && image.topics.contains_key(&load.source)
+                {
+                    work.undeleted
+                        .borrow_mut()
+                        .extend([load.source, load.topic]);
+                    let check = |cluster: &Cluster| self.check_topic(cluster, load, cut);
+                    undeletion::replace_for_a_while(cluster, load.source, load.topic, check);
+                }
             }
         }
     }

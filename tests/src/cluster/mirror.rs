@@ -359,6 +359,9 @@ impl Destination {
                         Kind::Tiering,
                     ]),
                     StopReason::TombstonesMissed => may(&[Kind::Compaction]),
+                    StopReason::Deleted | StopReason::Recreated => {
+                        (self.source_work.undeleted.borrow()).contains(&record.source_id)
+                    }
                     StopReason::InvalidBatch => may(&[
                         Kind::BitFlip,
                         Kind::MissingFile,

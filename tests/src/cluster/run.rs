@@ -393,7 +393,14 @@ fn recover(
     tiers::check_swept(cluster);
     compaction::check_running(cluster, work, true);
     compaction::check_final(cluster, work);
-    if work.habits.kinds.has(Kind::Compaction) && work.habits.factor > 1 {
+    // A topic that was restored while most brokers were down has one replica.
+    let is_replicated = |it: &_| {
+        cluster
+            .partition(it)
+            .is_some_and(|it| it.replicas.len() > 1)
+    };
+    let are_replicated = work.habits.factor > 1 && cluster.places().iter().all(is_replicated);
+    if work.habits.kinds.has(Kind::Compaction) && are_replicated {
         replace_a_disk(cluster);
         compaction::check_final(cluster, work);
     }

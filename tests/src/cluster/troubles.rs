@@ -180,6 +180,8 @@ impl Troubles {
                 let target = (broker, &place);
                 scenarios::destroy_records(cluster, work, &mut self.damage, kind, target);
             }
+            Kind::FullDisk
+                if !(self.losses).allow_full_disk(broker, may_lose, &cluster.control.borrow()) => {}
             Kind::HungDisk | Kind::FullDisk => self.block_disk(cluster, work, kind, broker),
             Kind::Compaction if cluster.draw(2) == 0 => keyed::change_policy(cluster, work, &place),
             Kind::Compaction => scenarios::miss_tombstones(cluster, work, broker),
@@ -218,16 +220,17 @@ impl Troubles {
     }
 
     fn delete_for_a_while(&mut self, cluster: &mut Cluster, work: &Work, place: &Place) {
-        // A full disk erases deleted topics, and the models of these copies do not follow a deletion.
-        let excluded = [Kind::FullDisk, Kind::Backup, Kind::Mirror];
-        if excluded.iter().any(|it| work.habits.kinds.has(*it)) {
-            return;
-        }
-        let is_full = |(_, it): &(Instant, Lasting)| matches!(it, Lasting::FullDisk(_));
+        // A disk that is full already may have the last complete replica.
+        let is_full = |(_, it): &(Instant, Lasting)| {
+            matches!(it, Lasting::FullDisk(_) | Lasting::FilledDisk(_))
+        };
         if self.lasting.iter().any(is_full) || cluster.has_full_disk() {
             return;
         }
+        // Damage is not tracked while its topic is deleted.
+        let may_lose = self.nothing_is_lost(cluster, work);
         undeletion::delete_for_a_while(cluster, work, place, |cluster, is_waiting| {
+            self.losses.note_deletion(place.id);
             if is_waiting {
                 cluster.pass(50);
                 self.end_due(cluster);
@@ -237,15 +240,22 @@ impl Troubles {
                 cluster.pass(cluster.draw(1_500) >> cluster.draw(6));
                 self.end_due(cluster);
                 start_some(cluster, 2);
-                // The limits on losses know only the live topics.
                 match draw(cluster) {
                     Trouble::DiskLost(_)
                     | Trouble::LogFails
                     | Trouble::FullDisk(..)
                     | Trouble::Crash(_, CrashKind::PowerLost)
-                    | Trouble::Clock(_) => {}
+                        if !may_lose => {}
                     trouble => self.go_through(cluster, work, trouble),
                 }
+            }
+            if may_lose && cluster.draw(2) == 0 {
+                let broker = cluster.pick(cluster.brokers().collect()).unwrap();
+                let losses = [Trouble::DiskLost(broker), Trouble::FullDisk(broker, 2_000)];
+                self.go_through(cluster, work, losses[cluster.draw(2) as usize]);
+            }
+            if may_lose && !self.losses.are_known(&cluster.control.borrow()) {
+                cluster.coverage.count(Effect::DeletedTopicSurvivedLoss);
             }
             cluster.pass(cluster.draw(1_500) >> cluster.draw(10));
         });
@@ -328,7 +338,11 @@ impl Troubles {
                 let times = 1 + cluster.clients.random_u64() % 40;
                 cluster.simulation.slow_disk(&host(broker), times);
             }
-            Trouble::FullDisk(broker, ms) => self.last(cluster, ms, Lasting::FullDisk(broker)),
+            Trouble::FullDisk(broker, ms) => {
+                if losses.allow_full_disk(broker, is_repaired && !log_fails, &control.borrow()) {
+                    self.last(cluster, ms, Lasting::FullDisk(broker));
+                }
+            }
             Trouble::Clock(_) if work.habits.kinds.has(Kind::WrongClock) => {
                 self.jump_clock(cluster)
             }

@@ -12,8 +12,10 @@ use std::path::{Path, PathBuf};
 use super::broker::DATA;
 use super::by_id::Place;
 use super::coverage::Effect;
+use super::run::start_some;
 use super::workload::Work;
 use super::{Cluster, committed, host};
+use crate::sim::CrashKind;
 
 const WAIT_MS_MAX: u64 = 30_000;
 
@@ -51,6 +53,7 @@ pub(super) fn delete_for_a_while(
 ) {
     work.pending_undeletion.set(Some(place.id));
     if delete(cluster, place.id) {
+        work.undeleted.borrow_mut().insert(place.id);
         meanwhile(cluster, false);
         let deadline = cluster.clients.now().after_ms(WAIT_MS_MAX);
         while !try_undelete(cluster, place.id, &place.topic) {
@@ -65,6 +68,39 @@ pub(super) fn delete_for_a_while(
         }
     }
     work.pending_undeletion.set(None);
+}
+
+/// As `topic restore --replace` does, while brokers are killed. After `check`, it undoes that.
+pub(super) fn replace_for_a_while(
+    cluster: &mut Cluster,
+    live: TopicId,
+    loaded: TopicId,
+    check: impl FnOnce(&Cluster),
+) {
+    let name_of = |id: TopicId| cluster.control.borrow().image().topics[&id].name.clone();
+    let name = name_of(live);
+    let loading_name = name_of(loaded);
+    let topics = vec![live, loaded];
+    committed::call(cluster, DeleteTopics { topics }).unwrap();
+    undelete_amid_kills(cluster, loaded, &name);
+    check(cluster);
+    assert!(delete(cluster, loaded));
+    undelete_amid_kills(cluster, live, &name);
+    undelete_amid_kills(cluster, loaded, &loading_name);
+    cluster.coverage.count(Effect::TopicReplaced);
+}
+
+fn undelete_amid_kills(cluster: &mut Cluster, topic: TopicId, name: &str) {
+    let victim = cluster.pick(cluster.brokers().collect()).unwrap();
+    cluster.pass(cluster.draw(1_000) >> cluster.draw(10));
+    cluster.crash(victim, CrashKind::ProcessKilled);
+    let deadline = cluster.clients.now().after_ms(WAIT_MS_MAX);
+    while !try_undelete(cluster, topic, name) {
+        assert!(cluster.clients.now() < deadline, "{name} stays deleted");
+        start_some(cluster, 20);
+        cluster.pass(50);
+    }
+    start_some(cluster, 1);
 }
 
 /// Ends the retention of all deleted topics. Every broker must then erase their files.

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use control_api::ids::TopicId;
@@ -68,6 +69,8 @@ pub struct Work {
     pub operator_is_away: Cell<bool>,
     /// The topic that is deleted for a while.
     pub pending_undeletion: Cell<Option<TopicId>>,
+    /// The topics that were deleted for a while.
+    pub undeleted: RefCell<BTreeSet<TopicId>>,
     resting: Cell<bool>,
     /// There is work again.
     woken: Event,
@@ -88,6 +91,7 @@ impl Work {
             stop: Cell::new(false),
             operator_is_away: Cell::new(false),
             pending_undeletion: Cell::new(None),
+            undeleted: RefCell::default(),
             resting: Cell::new(false),
             woken: Event::default(),
             busy: Cell::new(0),

@@ -15,8 +15,8 @@ use crate::messages::backup::{
 };
 use crate::partition::Partition;
 use crate::partition::placement::routes::PartitionKey;
-use crate::shard::Shard;
 use crate::shard::backup_port::{Announcement, Envelope, RetentionHold};
+use crate::shard::{Shard, missed_markers};
 use crate::tiering::ownership::Ownership;
 
 /// Whatever a coordinator asks for.
@@ -118,7 +118,10 @@ impl<I: Io> Worker<I> {
         let shard = &self.shard;
         let samples = shard.held_keys().into_iter().filter_map(|key| {
             let partition = shard.open_partition(key)?;
-            (partition.leads() && !partition.is_being_cut()).then(|| sample(key, &partition))
+            // The controllers no longer have the outcomes of the transactions that these end.
+            let lacks_markers = shard.with_image(|it| !missed_markers::of(it, key).is_empty());
+            let serves = partition.leads() && !partition.is_being_cut() && !lacks_markers;
+            serves.then(|| sample(key, &partition))
         });
         BackupResponse {
             samples: samples.collect(),

@@ -49,7 +49,7 @@ pub struct LastRecords(BTreeMap<Place, (i64, Vec<u8>)>);
 
 impl LastRecords {
     /// A record that the backup has had stays in it, also if its leader loses it.
-    pub fn check(&mut self, restore: &Restore) {
+    pub fn check(&mut self, work: &Work, restore: &Restore) {
         let backup = restore.snapshot.backup().unwrap_or_default();
         let lost = restore.snapshot.partitions_with_lost_copies();
         for (place, log) in &restore.logs {
@@ -60,8 +60,10 @@ impl LastRecords {
             if let Some((offset, value)) = self.0.remove(place) {
                 let found = log.uncommitted.iter().find(|it| it.offset == offset);
                 let is_kept = offset < copy.offsets.end && found.is_none_or(|it| it.value == value);
+                // The copies of a deleted topic remain only in the history.
+                let began_anew = work.undeleted.borrow().contains(&place.id);
                 assert!(
-                    is_kept || lost.contains(&id),
+                    is_kept || lost.contains(&id) || began_anew && !work.is_intact(place),
                     "the backup has given up offset {offset} of {place}"
                 );
             }
@@ -123,7 +125,7 @@ impl Restore {
             let promised = timeline.end_before(work, &place, before_ms);
             let end = self.end(id_of(&place));
             assert!(
-                end >= promised,
+                end >= promised || self.may_be_deleted(work, &place),
                 "the restore of {place} ends at {end}, but at {promised} before the recovery point"
             );
             let Some(log) = self.logs.get(&place) else {
@@ -149,6 +151,14 @@ impl Restore {
         } else {
             coverage.count(Effect::PartitionBehindCut);
         }
+    }
+
+    /// Whether the topic was deleted at the cut that this partition is restored to.
+    fn may_be_deleted(&self, work: &Work, place: &Place) -> bool {
+        let copies = self.snapshot.backup().unwrap_or_default();
+        let is_behind = (copies.get(&id_of(place))).is_some_and(|it| it.behind_since_ms.is_some());
+        self.snapshot.image.retained_topics.contains_key(&place.id)
+            || is_behind && work.undeleted.borrow().contains(&place.id)
     }
 
     /// Without the markers that the restore adds.
@@ -197,7 +207,7 @@ impl Restore {
             );
             for record in it.records.iter().filter(|it| work.is_intact(&it.place)) {
                 assert!(
-                    self.has(work, record),
+                    self.has(work, record) || self.may_be_deleted(work, &record.place),
                     "the restore lacks {:?} at {}@{}; before the recovery point: {is_promised}",
                     record.id,
                     record.place,

@@ -103,7 +103,11 @@ fn held_where(
                 partition: partition as i32,
             };
             if record.replicas.contains(&id) && is_wanted(key) {
-                let directory = format!("{}-{}", topic.name, topic.id);
+                let directory = format!(
+                    "{}-{}",
+                    image.directory_name(topic.id, &topic.name),
+                    topic.id
+                );
                 held.push(PathBuf::from(directory).join(partition.to_string()));
             }
         }

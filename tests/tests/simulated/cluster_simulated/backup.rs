@@ -60,6 +60,22 @@ fn a_restore_reaches_the_reported_recovery_point_under_all_faults() {
     });
 }
 
+#[test]
+fn a_topic_is_undeleted_and_replaced_under_a_backup() {
+    let kinds = Kinds::of(&[Kind::Backup, Kind::Undelete]);
+    let counts = run_with(3, LENGTH, 3, kinds).coverage.counts();
+    assert!(counts.contains_key(&Effect::TopicUndeleted));
+    assert!(counts.contains_key(&Effect::TopicReplaced));
+}
+
+/// A cut comes before the leader of an undeleted partition has written a commit marker.
+#[test]
+fn a_transaction_that_was_committed_during_a_deletion_is_restored() {
+    let kinds = Kinds::of(&[Kind::Backup, Kind::Undelete, Kind::Transactions]);
+    let counts = run_with(7_500_015, LENGTH, 3, kinds).coverage.counts();
+    assert!(counts.contains_key(&Effect::MarkerMissedWhileDeleted));
+}
+
 fn write_key(rig: &mut Rig, key: &str, value: Option<&[u8]>) {
     let now_ms = rig.cluster.clients.wall_clock_ms();
     let mut batch = BatchBuilder::new(now_ms);
