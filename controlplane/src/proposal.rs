@@ -24,7 +24,7 @@ use config_tables::topic_config::{
     DEFAULT_REPLICATION_FACTOR, OFFSETS_TOPIC_ENABLE, broker_configs, broker_key, broker_value,
     check_broker_config, check_compaction_lags, check_topic_config, topic_key,
 };
-use control_api::backup::{BackupChange, BackupDeletion};
+use control_api::backup::{BackupChange, BackupDeletion, REPLACEMENT_PREFIX};
 use control_api::balancing::{BROKER_STATE, KEY_PREFIX};
 use control_api::cordon::{ALL_LOG_DIRS, CORDONED_LOG_DIRS, is_cordoned, log_dirs};
 use control_api::image::MetadataImage;
@@ -127,7 +127,14 @@ pub(crate) fn backup_change(
         let brokers = image.live_brokers();
         let usable = brokers.filter(|it| !it.shutting_down && !is_cordoned(image, it.id));
         let usable = i16::try_from(usable.count()).unwrap_or(i16::MAX);
-        topic.replication_factor = topic.replication_factor.min(usable.max(1));
+        // A replacement must be as safe as the topic whose name it takes.
+        let wanted = topic.replication_factor;
+        if usable < wanted && topic.name.starts_with(REPLACEMENT_PREFIX) {
+            return Err(ControlError::InvalidReplicationFactor(format!(
+                "the replacement needs a replication factor of {wanted}, but only {usable} brokers can take replicas; start the others, or use --as"
+            )));
+        }
+        topic.replication_factor = wanted.min(usable.max(1));
     }
     Ok(change)
 }

@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 import confluent_kafka
 import pytest
 from confluent_kafka import TopicPartition
+from confluent_kafka.admin import AdminClient
 
 import hosts
 import seaweedfs
@@ -129,6 +130,34 @@ def test_what_compaction_retention_and_trimming_have_removed_is_restored(site):
     assert "no topic that exists" in refusal(restore(site, "expired", before, "--as", "other"))
 
 
+def test_the_topic_that_had_the_name_is_found_behind_a_later_one(site):
+    site.create_topic("orders", 1, [])
+    site.produce("orders", range(10))
+    before = backed_up_time(site)
+    topic_command(site, "delete", "orders")
+    topic_command(site, "undelete", "orders", "--as", "renamed")
+    site.create_topic("orders", 2, [])
+    topic_command(site, "delete", "orders")
+    done = restore(site, "orders", before, "--as", "copy")
+    assert done.returncode == 0, done
+    assert keys(site, "copy", 1) == [list(range(10))]
+
+
+@pytest.mark.parametrize("site", [3], indirect=True)
+def test_only_a_copy_makes_do_with_fewer_replicas(site):
+    site.create_topic("prices", 1, [])
+    site.produce("prices", range(10))
+    before = backed_up_time(site)
+    site.kill("broker", 3)
+    client = AdminClient({"bootstrap.servers": site.bootstrap, "log_level": 2})
+    wait_until(lambda: len(client.list_topics(timeout=SECONDS_MAX).brokers) == 2, "the broker to be fenced")
+    assert "replication factor of 3" in refusal(restore(site, "prices", before, "--replace", "--yes"))
+    done = restore(site, "prices", before, "--as", "copy")
+    assert b"its replication factor is 2" in done.stdout, done
+    site.spawn("broker", 3)
+    site.wait_ready("broker", 3)
+
+
 @pytest.mark.parametrize("site", [3], indirect=True)
 def test_a_replacement_is_throttled_can_be_repeated_and_keeps_its_name_from_a_producer(site):
     site.create_topic("prices", 2, ["max.message.bytes=777777", "deletion.protection=true"])
@@ -150,10 +179,14 @@ def test_a_replacement_is_throttled_can_be_repeated_and_keeps_its_name_from_a_pr
     assert "continue that with --at" in refusal(restore(site, "prices", before - 1, "--replace", "--yes"))
     site.configure("balancer.bytes.per.second=100000000")
 
-    with consumer(site, "billing") as member:
-        member.subscribe(["prices"])
-        wait_until(lambda: member.poll(0.2) or member.assignment(), "the assignment")
-        assert "the groups billing have members" in refusal(restore(site, "prices", before, "--replace", "--yes"))
+    commit(site, "late", "prices", 3)
+    for group in ("billing", "uncommitted"):
+        with consumer(site, group) as member:
+            member.subscribe(["prices"])
+            wait_until(lambda member=member: member.poll(0.2) or member.assignment(), "the assignment")
+            assert f"the groups {group} have members" in refusal(restore(site, "prices", before, "--replace", "--yes"))
+    commit(site, "late", "prices", 15)
+    commit(site, "later", "prices", 25)
 
     def ask_for_the_topic(stopping):
         producer = confluent_kafka.Producer({"bootstrap.servers": site.all_brokers, "log_level": 2})
@@ -165,7 +198,7 @@ def test_a_replacement_is_throttled_can_be_repeated_and_keeps_its_name_from_a_pr
         done = restore(site, "prices", exact, "--replace", "--yes")
         assert done.returncode == 0, done
     assert keys(site, "prices", 2) == [list(range(20))] * 2
-    assert committed(site, "billing", "prices") == 12
+    assert [committed(site, group, "prices") for group in ("billing", "late", "later")] == [12, 15, 20]
     configs = [it for it in topic_command(site, "config", "prices", "--export").splitlines() if not it.startswith("#")]
     assert configs == ["deletion.protection=true", "max.message.bytes=777777"]
 

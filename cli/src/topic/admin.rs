@@ -235,7 +235,7 @@ async fn describe_deletion(client: &mut Client, topics: &[String]) -> Option<Str
     let records = RecordCount::describe(count.await);
     (!names.is_empty()).then(|| {
         format!(
-            "deletes {} with {records}, and any copies in the backup",
+            "deletes {} with {records}, and any lost copies in the backup",
             name_all("topic", &names)
         )
     })

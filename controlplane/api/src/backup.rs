@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 pub const LOST_TOPICS_MAX: usize = 1_000;
 /// A loaded partition's first leader epoch is so far above the last one of its source.
 pub const LOAD_EPOCH_MARGIN: i32 = 10_000;
-pub(crate) const REPLACEMENT_PREFIX: &str = "restoring.";
+pub const REPLACEMENT_PREFIX: &str = "restoring.";
 const TOPIC_NAME_BYTES_MAX: usize = 249;
 
 /// The name under which the replacement of a topic is loaded.
@@ -121,6 +121,8 @@ pub struct EarlierTopic {
     pub configs: BTreeMap<String, String>,
     /// Whether some of its groups' offsets were lost, or exceed the controllers' limits.
     pub lacks_offsets: bool,
+    /// As in [`RestoredOffsets`]. They are dropped when the restore is completed.
+    pub ends: Vec<i64>,
 }
 
 /// Gives groups their offsets on a topic that is restored to an earlier time.

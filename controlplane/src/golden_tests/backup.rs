@@ -22,6 +22,7 @@ fn plan() -> LoadPlan {
         behind_partitions: 1,
         configs: [("cleanup.policy".to_owned(), "compact".to_owned())].into(),
         lacks_offsets: true,
+        ends: vec![70, 0],
     };
     LoadPlan {
         object: ObjectId {

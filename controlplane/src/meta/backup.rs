@@ -44,6 +44,9 @@ pub(super) fn apply(change: &mut Change, wanted: &BackupChange) -> Result<(), Co
         BackupChange::CompleteRestore(topic) => {
             if let Some(load) = backup.loads.get_mut(topic) {
                 load.is_completed = true;
+                if let Some(earlier) = load.plan.as_mut().and_then(|it| it.earlier.as_mut()) {
+                    earlier.ends.clear();
+                }
             }
         }
         BackupChange::ReportProgress { topic, partitions } => {

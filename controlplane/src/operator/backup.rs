@@ -355,9 +355,13 @@ pub(super) fn find(image: &MetadataImage, reported: Vec<String>) -> Findings {
     }
     for (topic, _) in image.backup.unfinished_loads() {
         let name = topic_name(image, *topic);
-        warnings.push(format!(
-            "loading: topic {name} waits for records from the backup"
-        ));
+        let mut text = format!("loading: topic {name} waits for records from the backup");
+        let partitions = image.topics.get(topic).map_or(&[][..], |it| &it.partitions);
+        let mut replicas = partitions.iter().flat_map(|it| &it.replicas);
+        if replicas.any(|id| image.brokers.get(id).is_none_or(|it| it.fenced)) {
+            text += "; to do without a broker that is down, delete it and repeat the restore";
+        }
+        warnings.push(text);
     }
     let Some(summary) = image.backup.restorable() else {
         return Findings { problems, warnings };

@@ -5,11 +5,17 @@ use super::waiting::{ASK_TIME_MAX, LOOK_PAUSE, metadata, whole_metadata};
 use crate::proposal::check_unprotected;
 use anyhow::{Context, ensure};
 use config_tables::deletion::DeletionConfig;
-use control_api::calls::{DeleteTopics, ExportOffsets, RestoreTopic, SummarizeGroups};
+use control_api::backup::RestoredOffsets;
+use control_api::calls::{
+    DeleteTopics, ExportOffsets, LoadGroupPage, RestoreOffsets, RestoreTopic, SummarizeGroups,
+};
 use control_api::client::ControlClient;
+use control_api::groups::parts::PageStart;
+use control_api::groups::{StoredGroup, StoredMembers};
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use control_api::tiering::TopicRestore;
+use kafka_client::groups::assignment;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -35,20 +41,23 @@ pub(super) fn check_replaceable(image: &MetadataImage, name: &str) -> anyhow::Re
     Ok(check_unprotected(image, topic.id, "replace it")?)
 }
 
-/// Returns once every partition of the restored topic has a leader under its new name.
+/// Returns once every partition of the restored topic has a leader under its new name. `offsets`
+/// are copied when the groups can no longer commit.
 pub(super) async fn replace(
     client: &ControlClient,
     name: &str,
-    loaded: TopicId,
+    offsets: RestoredOffsets,
 ) -> anyhow::Result<()> {
     let image = whole_metadata(client).await?;
+    let loaded = offsets.topic;
     let live = image.topic(name).map(|it| it.id);
     // Another command may have been first.
     if live != Some(loaded) {
         check_replaceable(&image, name)?;
         if let Some(topic) = live {
-            check_no_members(client, topic).await?;
+            check_no_members(client, &image, topic).await?;
         }
+        client.call(RestoreOffsets(offsets), ASK_TIME_MAX).await?;
         // One request for both topics reserves the name against automatic creation.
         let mut topics = Vec::from_iter(live.into_iter().chain([loaded]));
         topics.retain(|it| image.topics.contains_key(it));
@@ -82,8 +91,12 @@ async fn swap(
 }
 
 /// A running member would commit its old position, which may lie beyond the restored end.
-async fn check_no_members(client: &ControlClient, topic: TopicId) -> anyhow::Result<()> {
-    let mut running = BTreeSet::new();
+async fn check_no_members(
+    client: &ControlClient,
+    image: &MetadataImage,
+    topic: TopicId,
+) -> anyhow::Result<()> {
+    let mut running = assigned_groups(client, image, topic).await?;
     let mut after = None;
     loop {
         let page = client.call(ExportOffsets { after }, ASK_TIME_MAX).await?;
@@ -106,6 +119,41 @@ async fn check_no_members(client: &ControlClient, topic: TopicId) -> anyhow::Res
         some(&Vec::from_iter(running))
     );
     Ok(())
+}
+
+/// The groups with a member that reads the topic, whether or not they have committed yet.
+async fn assigned_groups(
+    client: &ControlClient,
+    image: &MetadataImage,
+    topic: TopicId,
+) -> anyhow::Result<BTreeSet<String>> {
+    let name = &image.topics[&topic].name;
+    let reads_topic = |group: &StoredGroup| match &group.members {
+        StoredMembers::Classic(generation) => {
+            let members = generation.members.iter();
+            // Other protocols, such as that of Connect, have assignments of their own.
+            let assignments = members.filter_map(|it| assignment(&it.assignment).ok());
+            assignments.flatten().any(|(it, _)| it == *name)
+        }
+        StoredMembers::Consumer(consumers) => {
+            let mut assigned = consumers.members.iter().flat_map(|it| &it.assigned);
+            assigned.any(|(it, _)| *it == topic)
+        }
+        StoredMembers::Roster(_) => false,
+    };
+    let shards = Vec::from_iter(0..u32::try_from(image.coordinators.len())?);
+    let mut names = BTreeSet::new();
+    let mut next = Some(PageStart::default());
+    while let Some(start) = next {
+        let shards = shards.clone();
+        let page = client
+            .call(LoadGroupPage { shards, start }, ASK_TIME_MAX)
+            .await?;
+        let mut groups = Vec::new();
+        next = page.append_to(&mut groups);
+        names.extend(groups.into_iter().filter(reads_topic).map(|it| it.name));
+    }
+    Ok(names)
 }
 
 async fn await_leaders(client: &ControlClient, topic: TopicId) -> anyhow::Result<()> {

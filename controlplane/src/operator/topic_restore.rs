@@ -10,13 +10,18 @@ use super::time::format_time;
 use super::waiting::{ASK_TIME_MAX, metadata, whole_metadata};
 use anyhow::{Context, anyhow, bail, ensure};
 use config_tables::backup::{BackupConfig, HISTORY_MS};
-use control_api::backup::{BackupChange, EarlierTopic, LoadPlan, replacement_name};
-use control_api::calls::{AlterConfigs, ChangeBackup, DeleteTopics, DescribeStorage, PurgeTopics};
-use control_api::client::ControlClient;
+use control_api::backup::{
+    BackupChange, EarlierTopic, LoadPlan, RestoredOffsets, replacement_name,
+};
+use control_api::calls::{
+    AlterConfigs, ChangeBackup, DeleteTopics, DescribeStorage, PurgeTopics, RestoreOffsets,
+};
+use control_api::client::{ClientError, ControlClient};
 use control_api::ids::TopicId;
 use control_api::image::{MetadataImage, TopicRecord};
-use control_api::message::{ConfigChange, ConfigOperation, ConfigResource};
+use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError};
 use control_api::retained::Purge;
+use kafka_client::clock::wall_clock_ms;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,6 +31,8 @@ use tokio::time::{Instant, sleep};
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
 /// A time after the last cut waits this long for the next one, which may have begun before it.
 const CUT_WAIT: Duration = Duration::from_secs(60);
+/// Each topic that is tried takes a round of the backup.
+const SOURCES_MAX: usize = 8;
 
 /// What `topic restore` is asked for.
 pub struct TimeRestoreRequest<'a> {
@@ -46,13 +53,15 @@ pub async fn restore_topic_at(
 ) -> anyhow::Result<Answer> {
     backup::summary(&metadata(client).await?)?;
     let image = whole_metadata(client).await?;
-    let source = find_source(&image, request)?;
-    let name = request.new_name.unwrap_or(&source.name);
+    let sources = find_sources(&image, request)?;
+    let name = request.new_name.unwrap_or(request.name);
     let loading_name = request.new_name.map(str::to_owned);
     let loading_name = loading_name.unwrap_or_else(|| replacement_name(name));
     let is_own = |id: TopicId| {
         let load = image.backup.loads.get(&id).filter(|it| !it.is_completed);
-        load.is_some_and(|it| it.source == source.id && it.at_ms == Some(request.at_ms))
+        load.is_some_and(|it| {
+            it.at_ms == Some(request.at_ms) && sources.iter().any(|source| source.id == it.source)
+        })
     };
     // With its name still in use, the loaded topic was deleted to give it up.
     let is_swapping = request.new_name.is_none() && image.topic(name).is_none();
@@ -76,7 +85,7 @@ pub async fn restore_topic_at(
     progress(&format!("restoring the last backup before {time}"));
     let id = match begun {
         Some(topic) => topic.id,
-        None => begin(client, source, &loading_name, request).await?,
+        None => begin(client, &sources, &loading_name, request).await?,
     };
     let plan = backup::await_load(client, id, request.wait, &progress).await?;
     let earlier = plan.earlier.as_ref().filter(|it| it.partitions > 0);
@@ -86,17 +95,26 @@ pub async fn restore_topic_at(
     };
     let mut faults = find_faults(client, id, earlier).await?;
     let mut configs = earlier.configs.clone();
+    let offsets = later_offsets(client, id, earlier).await?;
     if is_replacement {
         ensure!(
             faults.is_empty(),
             "it was not replaced, because {}. Topic {loading_name} has what could be restored; delete it before you try another time",
             faults.join(", and ")
         );
-        let replaced = replace(client, name, id).await;
+        let replaced = replace(client, name, offsets).await;
         replaced
             .map_err(|it| anyhow!("{it:#}. To continue, repeat the command with --at {time}"))?;
         faults = find_faults(client, id, earlier).await?;
     } else {
+        match client.call(RestoreOffsets(offsets), ASK_TIME_MAX).await {
+            Err(ClientError::Refused(ControlError::LimitReached(reason))) => {
+                faults.push(format!(
+                    "the groups that began later lack offsets: {reason}"
+                ));
+            }
+            result => result?,
+        }
         configs = backup::keeping_configs(configs);
     }
     complete(client, id, configs).await?;
@@ -112,7 +130,17 @@ pub async fn restore_topic_at(
             });
             format!("{object:#}\n")
         }
-        Form::Table => describe(name, &plan, !is_replacement, &faults),
+        Form::Table if is_replacement => describe(name, &plan, None, &faults),
+        Form::Table => {
+            let image = metadata(client).await?;
+            let partitions = image
+                .topics
+                .get(&id)
+                .into_iter()
+                .flat_map(|it| &it.partitions);
+            let replicas = partitions.map(|it| it.replicas.len()).min();
+            describe(name, &plan, replicas, &faults)
+        }
     };
     Ok(Answer {
         text,
@@ -120,17 +148,46 @@ pub async fn restore_topic_at(
     })
 }
 
-/// The topic that had the name at that time: the first one deleted since, or else the live one.
-fn find_source<'a>(
+/// The topics that may have had the name at that time, the likeliest first. Only the backup knows
+/// which of them existed then.
+fn find_sources<'a>(
     image: &'a MetadataImage,
     request: &TimeRestoreRequest<'_>,
-) -> anyhow::Result<&'a TopicRecord> {
-    let retained = image.retained_topics.values();
-    let named = retained.filter(|it| it.record.name == request.name);
-    let later = named.filter(|it| it.deleted_ms > request.at_ms);
-    let deleted = later.min_by_key(|it| it.index).map(|it| &it.record);
-    let source = deleted.or(image.topic(request.name));
-    source.context("no topic that exists or can be undeleted had this name at that time")
+) -> anyhow::Result<Vec<&'a TopicRecord>> {
+    let mut deleted = Vec::from_iter(image.retained_topics.values());
+    deleted.retain(|it| it.record.name == request.name && it.deleted_ms > request.at_ms);
+    deleted.sort_by_key(|it| it.index);
+    let mut deleted = deleted.into_iter().map(|it| &it.record);
+    let undeletions = image.undeletions.iter();
+    let undeleted = undeletions.filter(|(_, it)| it.directory_name == request.name);
+    let undeleted = undeleted.filter_map(|(id, _)| image.topics.get(id));
+    let mut sources = Vec::from_iter(deleted.next());
+    sources.extend(image.topic(request.name));
+    sources.extend(undeleted.filter(|it| it.name != request.name));
+    sources.extend(deleted);
+    sources.truncate(SOURCES_MAX);
+    ensure!(
+        !sources.is_empty(),
+        "no topic that exists or can be undeleted had this name at that time"
+    );
+    Ok(sources)
+}
+
+/// The request that gives the groups which began after that time their current positions.
+async fn later_offsets(
+    client: &ControlClient,
+    topic: TopicId,
+    earlier: &EarlierTopic,
+) -> anyhow::Result<RestoredOffsets> {
+    let loads = metadata(client).await?.backup.loads;
+    let load = loads.get(&topic).context("the new topic was deleted")?;
+    Ok(RestoredOffsets {
+        source: load.source,
+        topic,
+        ends: earlier.ends.clone(),
+        earlier: None,
+        now_ms: wall_clock_ms(),
+    })
 }
 
 fn check_unused(image: &MetadataImage, name: &str) -> anyhow::Result<()> {
@@ -182,26 +239,30 @@ async fn await_history(
     }
 }
 
-/// Begins the load, and returns once its plan is known. Only the plan says how many partitions the
-/// topic had, so a topic that has got more since is created a second time.
+/// Begins the load, and returns once its plan is known. Only the plan says whether a source existed
+/// and how many partitions it had, so the topic may be created more than once.
 async fn begin(
     client: &ControlClient,
-    source: &TopicRecord,
+    mut sources: &[&TopicRecord],
     name: &str,
     request: &TimeRestoreRequest<'_>,
 ) -> anyhow::Result<TopicId> {
-    let mut partitions = source.partitions.len();
+    let mut partitions = sources[0].partitions.len();
     loop {
         let at_ms = request.at_ms;
         let from = LoadSource::Earlier { at_ms, partitions };
-        let id = backup::begin_load(client, source, name, from).await?;
+        let id = backup::begin_load(client, sources[0], name, from).await?;
         let plan = backup::await_plan(client, id, request.wait).await?;
         let earlier = plan.earlier.map_or(0, |it| it.partitions as usize);
-        if earlier == 0 || earlier >= partitions {
+        if earlier == 0 && sources.len() > 1 {
+            sources = &sources[1..];
+            partitions = sources[0].partitions.len();
+        } else if (1..partitions).contains(&earlier) {
+            partitions = earlier;
+        } else {
             return Ok(id);
         }
         discard(client, id).await?;
-        partitions = earlier;
     }
 }
 
@@ -260,14 +321,20 @@ async fn find_faults(
     Ok(faults.into_iter().flatten().collect())
 }
 
-fn describe(name: &str, plan: &LoadPlan, is_copy: bool, faults: &[String]) -> String {
+/// A copy has fewer replicas than its source if brokers were down.
+fn describe(
+    name: &str,
+    plan: &LoadPlan,
+    copy_replicas: Option<usize>,
+    faults: &[String],
+) -> String {
     let mut text = format!(
         "restored topic {name} with its configs and its groups' offsets ({}, {})\n",
         size(plan.bytes),
         backup::describe_point(plan.recovery_point_ms)
     );
-    if is_copy {
-        text += "its retention is unlimited\n";
+    if let Some(replicas) = copy_replicas {
+        text += &format!("its retention is unlimited, and its replication factor is {replicas}\n");
     }
     for fault in faults {
         text += &format!("incomplete: {fault}\n");

@@ -139,21 +139,22 @@ pub(super) async fn plan_load<I: Io>(
         partitions: u32::try_from(record.partitions.len())?,
         behind_partitions: u32::try_from(behind.count())?,
         configs: BTreeMap::clone(&record.configs),
+        ends: offsets.ends.clone(),
         lacks_offsets: !restore_offsets(context, &earlier, offsets).await?,
     });
     Ok(load)
 }
 
-/// Returns whether every group has got its offsets. Those that had none then keep their positions.
+/// Returns whether every group has got its offsets. The command adds those that had none then.
 async fn restore_offsets<I: Io>(
     context: &TieringContext<I>,
     earlier: &Earlier,
-    current: RestoredOffsets,
+    template: RestoredOffsets,
 ) -> anyhow::Result<bool> {
-    let send = async |page: Option<ExportPage>| {
+    let send = async |page: ExportPage| {
         let offsets = RestoredOffsets {
-            earlier: page,
-            ..current.clone()
+            earlier: Some(page),
+            ..template.clone()
         };
         match context.peers.call_controller(RestoreOffsets(offsets)).await {
             // A refusal that stays must not fail every round of the backup.
@@ -165,11 +166,11 @@ async fn restore_offsets<I: Io>(
         }
     };
     let send_page = async |mut page: ExportPage| {
-        page.retain(|(topic, _)| topic == current.source);
+        page.retain(|(topic, _)| topic == template.source);
         page.offsets.0.retain(|(_, it)| !it.is_empty());
         page.share_starts.retain(|(_, it)| !it.is_empty());
         page.decisions.clear();
-        Ok::<_, ControlError>(page.is_empty() || send(Some(page)).await?)
+        Ok::<_, ControlError>(page.is_empty() || send(page).await?)
     };
     let mut is_complete = true;
     for part in 1..=earlier.point.offset_pages {
@@ -179,5 +180,5 @@ async fn restore_offsets<I: Io>(
         };
     }
     is_complete &= send_page(earlier.last_page.clone().unwrap_or_default()).await?;
-    Ok(send(None).await? && is_complete)
+    Ok(is_complete)
 }

@@ -43,6 +43,8 @@ use crate::task::select;
 const LOADS_MAX: usize = 8;
 const PIECES_IN_FLIGHT: usize = 2;
 const RETRY_MS: u64 = 1_000;
+/// A topic's plan arrives a round after the topic, and wakes nobody.
+const PLAN_POLL_MS: u64 = 100;
 /// The load of a topic leaves a twentieth of the disk to the others, and at most this much.
 const FREE_BYTES_MAX: u64 = 32 << 30;
 /// The markers that end open transactions have a leader epoch that no leader had. A restore raises
@@ -89,6 +91,8 @@ pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>) {
         let image = shard.image();
         let topics = image.backup.unfinished_loads();
         let mut objects = Vec::from_iter(topics.filter_map(|(_, it)| topic_plan(&image, it)));
+        // An object that cannot be read is retried at the longer interval.
+        let lacks_plan = objects.is_empty() && image.backup.unfinished_loads().next().is_some();
         objects.extend(cluster_plan(&image));
         let is_idle = objects.is_empty() && loads.wanted.borrow().is_empty();
         // Here, so that a load which is waiting gets a new rate too.
@@ -102,7 +106,8 @@ pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>) {
             loads.complete.borrow_mut().clear();
             changed.await;
         } else {
-            select::until(&shard.io, shard.io.now().after_ms(RETRY_MS), changed).await;
+            let pause_ms = if lacks_plan { PLAN_POLL_MS } else { RETRY_MS };
+            select::until(&shard.io, shard.io.now().after_ms(pause_ms), changed).await;
         }
     }
 }
