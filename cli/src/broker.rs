@@ -81,7 +81,11 @@ pub fn main() -> ExitCode {
     }
     warnings.log();
     let result = match command_line.command {
-        Some(Command::Check) => check::run(&command_line.settings),
+        Some(Command::Check) => check::run(&command_line.settings).and_then(|()| {
+            // The check has reported settings that are missing.
+            let config = command_line.settings.resolve();
+            config.map_or(Ok(()), |it| monitoring.protect_metrics(&it.credentials))
+        }),
         Some(Command::Smoke {
             bootstrap,
             command_config,
@@ -99,6 +103,7 @@ pub fn main() -> ExitCode {
             delete.then_some(confirmation),
         ),
         None => command_line.settings.resolve().and_then(|config| {
+            monitoring.protect_metrics(&config.credentials)?;
             dataplane::broker::run_with(config, &command_line.settings.upload_options()?)
         }),
     };

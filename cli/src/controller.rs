@@ -15,6 +15,7 @@ mod mirror_rollback;
 mod optional;
 mod quorum_restore;
 mod serve;
+mod status_wait;
 mod store_owner;
 pub(crate) mod topic_restore;
 
@@ -28,8 +29,7 @@ use clap::CommandFactory;
 use process_support::logging::LogFormat;
 use std::process::ExitCode;
 
-const LOG_FILTER_DEFAULT: &str =
-    "warn,controlplane=info,control_api::tls=info,control_api::audit=info,openraft=error";
+const LOG_FILTER_DEFAULT: &str = "warn,controlplane=info,control_api::secret=info,control_api::tls=info,control_api::audit=info,openraft=error";
 
 /// The command line's definition, for man pages and reference pages.
 pub fn command() -> clap::Command {

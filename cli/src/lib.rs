@@ -3,6 +3,7 @@
 mod acl;
 pub mod bench;
 pub mod broker;
+mod certificates;
 mod client_options;
 mod client_properties;
 mod clients;
@@ -25,6 +26,7 @@ pub mod program;
 mod quota;
 pub mod server_args;
 mod server_process;
+mod setup;
 mod support_bundle;
 mod target;
 mod top;

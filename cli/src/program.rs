@@ -2,9 +2,10 @@
 
 use crate::controller::commands;
 use crate::output::{self, StdoutClosed};
+use crate::server_args::convert;
 use crate::target::Sources;
 use crate::{
-    acl, clients, cluster, dev, generate, group, log_level, partition, profile, quota,
+    acl, clients, cluster, dev, generate, group, log_level, partition, profile, quota, setup,
     support_bundle, top, topic, transaction, user,
 };
 use clap::error::ErrorKind;
@@ -33,6 +34,10 @@ struct Cli {
 enum Command {
     /// Run a cluster on this machine, for development and tests
     Dev(dev::Arguments),
+    /// Write the certificates, secrets and settings of a secured cluster's hosts. Run it again to add a host
+    Setup(setup::Arguments),
+    /// Convert a server.properties of Kafka to settings and cluster configs, and list the keys that have no counterpart
+    Convert(convert::Arguments),
     /// Manage topics, and produce and consume records
     #[command(alias = "topics")]
     Topic(topic::Arguments),
@@ -130,6 +135,8 @@ fn run(cli: Cli, sources: &Sources) -> anyhow::Result<ExitCode> {
         Command::SupportBundle(arguments) => support_bundle::run(arguments, cli.profile.as_deref()),
         Command::Quota(arguments) => quota::run(arguments, sources),
         Command::Profile(command) => profile::run(command),
+        Command::Setup(arguments) => setup::run(&arguments),
+        Command::Convert(arguments) => convert::run(&arguments, crate::broker::command()),
         Command::Dev(arguments) => dev::run(arguments),
         Command::Topic(arguments) => topic::run(arguments, sources),
         Command::Group(arguments) => group::run(arguments, sources),

@@ -2,16 +2,22 @@
 //!
 //! Each key of the file becomes a flag, unless that flag or its variable is given. So one parser checks a value wherever it comes from.
 
+pub(crate) mod convert;
 mod file;
 pub mod kafka_keys;
 mod variables;
 
+use anyhow::Context;
 use clap::builder::{BoolishValueParser, Resettable, TypedValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, Args, Command, Id, Parser};
+use control_api::secret::{Replacement, Secret};
+use control_api::secured::Credentials;
 use process_support::logging::LogFormat;
+use process_support::parse;
 use process_support::printable::Printable;
+use process_support::scrapers::Protection;
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -26,7 +32,7 @@ pub(crate) enum Server {
 }
 
 // The settings that both servers have. A doc comment here would become the help text of the command.
-#[derive(Args, Clone, Copy)]
+#[derive(Args, Clone)]
 pub(crate) struct MonitoringArgs {
     /// Format of the log on standard error. MILLRACE_LOG sets the log level
     #[arg(
@@ -46,6 +52,43 @@ pub(crate) struct MonitoringArgs {
     )]
     #[arg(action = ArgAction::Set, value_parser = BoolishValueParser::new(), default_value = "true")]
     pub(crate) partition_metrics: bool,
+    /// Serve /metrics only over HTTPS, with the certificate of --tls-cert. The health probes also respond to HTTP
+    #[arg(long, global = true, env = "MILLRACE_METRICS_TLS", value_name = "BOOL")]
+    #[arg(action = ArgAction::Set, value_parser = BoolishValueParser::new(), default_value = "false")]
+    metrics_tls: bool,
+    /// File with the bearer token that /metrics requires, of at least 32 bytes. It is read again when it changes
+    #[arg(
+        long,
+        global = true,
+        env = "MILLRACE_METRICS_TOKEN_FILE",
+        value_name = "FILE"
+    )]
+    #[arg(value_parser = parse::path())]
+    metrics_token_file: Option<PathBuf>,
+}
+
+impl MonitoringArgs {
+    /// Call it once, before the metrics are served.
+    pub(crate) fn protect_metrics(&self, credentials: &Credentials) -> anyhow::Result<()> {
+        let mut protection = Protection::default();
+        if self.metrics_tls {
+            let tls = credentials
+                .tls()
+                .context("--metrics-tls needs --tls-cert")?
+                .clone();
+            tls.reload_in_background()
+                .context("cannot start a thread")?;
+            protection.tls = Some(Box::new(move || tls.anonymous_server()));
+        }
+        if let Some(path) = &self.metrics_token_file {
+            let token = Secret::load(Some(path)).map_err(anyhow::Error::msg);
+            let token = token.context("--metrics-token-file")?;
+            (token.reload_in_background(Replacement::AtOnce)).context("cannot start a thread")?;
+            protection.token = Some(Box::new(move |it| token.accepts_token(it)));
+        }
+        protection.install();
+        Ok(())
+    }
 }
 
 /// A value from the TOML file that is in effect.

@@ -33,6 +33,7 @@ pub mod share_groups;
 pub mod smoke;
 mod tls;
 pub mod transport;
+pub mod usage;
 pub mod versions;
 
 pub use client::{Client, Coordinator, REQUEST_TIMEOUT_MS, address_of, block_on, retry};

@@ -2,6 +2,7 @@
 
 use crate::handlers::Handlers;
 use crate::health::Health;
+use crate::metrics::group_ages::ScrapeTime;
 use crate::metrics::{groups, topics};
 use crate::node::Node;
 use crate::offsets::view::GroupView;
@@ -75,7 +76,11 @@ fn render(renderer: &Renderer, source: OffsetSource) -> prometheus::Result<Strin
         let image = node.meta.shared.read(|state| state.image().clone());
         let ends = node.log_ends.known(&image);
         let first = |from: Bound<&str>| node.offsets.shared.read(|it| GroupView::first(it, from));
-        let mut omitted = groups::render(&mut page, &image, &ends, first, *series_max);
+        let time = ScrapeTime {
+            uptime: now,
+            wall_clock_ms: kafka_client::clock::wall_clock_ms(),
+        };
+        let mut omitted = groups::render(&mut page, &image, &ends, first, *series_max, time);
         topics::render(&mut page, &image, &ends, source, *series_max, &mut omitted);
         omitted.render(&mut page);
         let offsets = node.offsets.shared.read(Clone::clone);

@@ -35,6 +35,7 @@ pub(crate) async fn answer(
             let levels = levels.map(|(logger, level)| LogLevel::new(logger, Some(level)));
             Ok(Inspected::LogLevels(levels.collect()))
         }
+        Inspection::Security => Ok(Inspected::Security(node.identity.credentials.describe())),
         Inspection::Store => {
             let image = node.meta(|state| state.image().clone());
             let describe = move || Inspected::Store(describe_store(&image));

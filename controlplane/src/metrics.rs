@@ -5,6 +5,7 @@
 pub(crate) mod budget;
 pub(crate) mod clock;
 pub(crate) mod disk;
+pub(crate) mod group_ages;
 mod group_lag;
 pub(crate) mod groups;
 mod kraft;

@@ -8,6 +8,7 @@ mod brokers;
 mod clocks;
 mod configs;
 mod cordon;
+mod credentials;
 mod decommission;
 mod disks;
 mod dump;
@@ -55,7 +56,7 @@ pub use tiering::restore_topic;
 pub use time::{format_time, parse_past_time, parse_restore_time, parse_time};
 pub use topic_restore::{TimeRestoreRequest, restore_topic_at};
 pub use topics::describe_topic;
-pub use users::{create_user, delete_user, list_users};
+pub use users::{create_first_user, create_user, delete_user, list_users};
 pub use verdict::{Health, PartitionState, Replication};
 
 use answers::{Answers, print};

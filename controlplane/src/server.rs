@@ -23,6 +23,7 @@ use control_api::frame::{
 use control_api::handshake::{Client, HandshakeError, Role};
 use control_api::level::Level;
 use control_api::message::{ControlError, Request, Response};
+use control_api::secret::Revocation;
 use control_api::secured::{self, Refusals, Stream};
 use std::collections::VecDeque;
 use std::io;
@@ -83,7 +84,7 @@ pub(crate) async fn serve(node: Arc<Node>, listener: TcpListener, connections_ma
                 }
             },
             Some(introduced) = strangers.join_next() => {
-                let (stream, client, peer) = match introduced {
+                let (stream, client, peer, revocation) = match introduced {
                     Ok(Ok(introduced)) => {
                         node.metrics.handshakes.with_label_values(&["accepted"]).inc();
                         introduced
@@ -108,8 +109,13 @@ pub(crate) async fn serve(node: Arc<Node>, listener: TcpListener, connections_ma
                 connections.spawn(async move {
                     let _place = place;
                     node.metrics.connections.inc();
-                    if let Err(error) = connection(&node, stream, (client, peer), memory).await {
-                        debug!(%error, "connection closed");
+                    tokio::select! {
+                        served = connection(&node, stream, (client, peer), memory) => {
+                            if let Err(error) = served {
+                                debug!(%error, "connection closed");
+                            }
+                        }
+                        () = revocation.wait() => debug!("connection closed: a secret was removed"),
                     }
                     node.metrics.connections.dec();
                 });
@@ -130,8 +136,9 @@ async fn introduce(
     node: Arc<Node>,
     stream: TcpStream,
     peer: SocketAddr,
-) -> Result<(Stream, Client, SocketAddr), (SocketAddr, HandshakeError)> {
+) -> Result<(Stream, Client, SocketAddr, Revocation), (SocketAddr, HandshakeError)> {
     let party = node.identity.party();
+    let revocation = party.credentials.watch_revocation();
     let accepted = timeout(HANDSHAKE_TIME_MAX, secured::accept(stream, &party)).await;
     let late = |_| Err(io::Error::from(io::ErrorKind::TimedOut).into());
     let (stream, client) = accepted
@@ -142,7 +149,7 @@ async fn introduce(
             .called_by
             .get_or_init(|| client.cluster_id.clone());
     }
-    Ok((stream, client, peer))
+    Ok((stream, client, peer, revocation))
 }
 
 async fn connection(

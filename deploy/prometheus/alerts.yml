@@ -237,6 +237,28 @@ groups:
         annotations:
           summary: "Group {{ $labels.consumergroup }} is falling behind."
           runbook: docs/troubleshooting.md#millraceconsumertotallaggrowing
+      - alert: MillraceConsumerStuck
+        expr: >-
+          max by (cluster, consumergroup, topic) (millrace_group_oldest_unread_offset)
+          == max by (cluster, consumergroup, topic) (millrace_group_oldest_unread_offset offset 10m)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A partition of topic {{ $labels.topic }} has made no progress in group {{ $labels.consumergroup }}."
+          runbook: docs/troubleshooting.md#millraceconsumerstuck
+      # A replay from the start also reads such records, but their number falls. For a stuck group it falls when retention deletes them.
+      - alert: MillraceUnreadRecordsExpiring
+        expr: >-
+          max by (cluster, consumergroup, topic) (millrace_group_expiring_records) > 0
+          and (max by (cluster, consumergroup, topic) (millrace_group_expiring_records)
+          >= max by (cluster, consumergroup, topic) (millrace_group_expiring_records offset 5m)
+          or max by (cluster, consumergroup, topic) (millrace_group_oldest_unread_offset)
+          == max by (cluster, consumergroup, topic) (millrace_group_oldest_unread_offset offset 5m))
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "Retention will soon delete records of topic {{ $labels.topic }} that group {{ $labels.consumergroup }} has not read."
+          runbook: docs/troubleshooting.md#millraceunreadrecordsexpiring
       - alert: MillraceGroupMetricsOmitted
         expr: max by (cluster) (millrace_controller_omitted_series{detail=~"group|group_topic"}) > 0
         for: 15m

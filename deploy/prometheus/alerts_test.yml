@@ -353,6 +353,40 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceConsumerTotalLagGrowing",cluster="bad"}', value: 1}]
+  - name: MillraceConsumerStuck
+    interval: 1m
+    input_series:
+      # The controller that exports it changes.
+      - {series: 'millrace_group_oldest_unread_offset{consumergroup="stuck",topic="t",cluster="bad",instance="1"}', values: 7x12 stale}
+      - {series: 'millrace_group_oldest_unread_offset{consumergroup="stuck",topic="t",cluster="bad",instance="2"}', values: _x13 7x17}
+      - {series: 'millrace_group_oldest_unread_offset{consumergroup="replay",topic="t",cluster="good",instance="1"}', values: 0+5x30}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: MillraceConsumerStuck, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, consumergroup) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceConsumerStuck",consumergroup="stuck"}', value: 1}]
+  - name: MillraceUnreadRecordsExpiring
+    interval: 1m
+    input_series:
+      - {series: 'millrace_group_expiring_records{consumergroup="slow",topic="t",cluster="bad",instance="1"}', values: 900x30}
+      - {series: 'millrace_group_expiring_records{consumergroup="replay",topic="t",cluster="good",instance="1"}', values: 900-20x30}
+      - {series: 'millrace_group_expiring_records{consumergroup="idle",topic="t",cluster="good",instance="1"}', values: 0x30}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: MillraceUnreadRecordsExpiring, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, consumergroup) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceUnreadRecordsExpiring",consumergroup="slow"}', value: 1}]
+  - name: MillraceUnreadRecordsExpiring while retention deletes them
+    interval: 1m
+    input_series:
+      - {series: 'millrace_group_expiring_records{consumergroup="stuck",topic="t",cluster="bad"}', values: 0+10x11 0+10x11 0+10x11}
+      - {series: 'millrace_group_oldest_unread_offset{consumergroup="stuck",topic="t",cluster="bad"}', values: 7x35}
+    promql_expr_test:
+      - expr: count by (consumergroup) (ALERTS{alertname="MillraceUnreadRecordsExpiring",alertstate="firing"})
+        eval_time: 35m
+        exp_samples: [{labels: '{consumergroup="stuck"}', value: 1}]
   - name: MillraceGroupMetricsOmitted
     interval: 1m
     input_series:

@@ -17,7 +17,7 @@ WITHOUT_JSON = {"top", "completions"}
 NOUNS = {"topic", "group", "partition", "txn", "cluster", "quorum", "mirror", "quota", "user", "acl", "profile"}
 IN_RELEASE_TEST = {it.partition(":")[0] for it in release_json.COMMANDS.strip().splitlines()} | {"brokers drain", "profile list"}
 # The tests of their features run these with --json.
-TESTED_ELSEWHERE = {"delete-backup", "topic restore"}
+TESTED_ELSEWHERE = {"delete-backup", "topic restore", "setup", "convert", "acl suggest", "acl import"}
 
 ON_A_RUNNING_CLUSTER = """
 topic describe-storage: orders

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -10,7 +11,8 @@ import textwrap
 import hosts
 import pytest
 import systemd_hosts
-from cluster import ROOT
+from cluster import ROOT, wait_until
+from millrace_command import program
 from skips import needs
 
 pytestmark = [
@@ -18,13 +20,13 @@ pytestmark = [
     needs("kcat", "curl", "jq", "dpkg-shlibdeps"),
 ]
 
-VARIABLES = "2. Set the variables"
+FILES = "2. Install the files"
 HEALTHY = "Wait until the cluster is healthy"
 READY = "curl -fs --retry 60 --retry-delay 1 --retry-all-errors http://127.0.0.1:10092/readyz"
 RECORDS = [str(number) for number in range(1, 101)]
 # Every command of deploy/linux.md runs, and those under these headings of other pages.
 OPERATIONS = {
-    "operate/cluster.md": ["Replace a failed host", "Replace a broker's disk", "Retire a broker"],
+    "operate/cluster.md": ["Replace a failed host", "Replace a broker's disk", "Add a broker", "Retire a broker"],
     "operate/backup.md": ["Back up the controllers", "All controllers are lost"],
 }
 
@@ -46,7 +48,7 @@ class Deployment:
         self.commands = commands_of("deploy/linux.md")
         for page, headings in OPERATIONS.items():
             self.commands |= {heading: commands_of(page)[heading] for heading in headings}
-        self.unused = set(self.commands) - {VARIABLES}
+        self.unused = set(self.commands)
         self.hosts, self.variables = {}, {}
 
     def boot(self, name, number):
@@ -70,22 +72,28 @@ class Deployment:
         self.unused.discard(heading)
         return "".join(self.shell(host, between.join(self.commands[heading])) for host in targets)
 
-    def configure(self, secret, *targets):
+    def set_up(self, arguments=None):
+        """Runs `millrace setup` on the operator's machine: as the page prints it, or with these arguments."""
+        heading = "1. Create the files"
+        self.unused.discard(heading)
+        script = self.commands[heading][0] if arguments is None else f"millrace setup {arguments}"
+        environment = {"PATH": f"{program().parent}:{os.environ['PATH']}"}
+        subprocess.run(["bash", "-euc", script], cwd=self.directory, env=environment, capture_output=True, check=True)
+
+    def configure(self, *targets):
         for host in targets:
-            (host.home / "millrace.secret").write_text(secret)
-            self.variables[host] = self.commands[VARIABLES][0].replace("ID=1\n", f"ID={host.number}\n")
-        self.follow("3. Write the settings", *targets)
+            shutil.copytree(self.directory / f"millrace-cluster/millrace-{host.number}.example.com", host.home / "host-files")
+            self.follow(FILES, host)
+            self.variables[host] = self.commands[FILES][0].splitlines(keepends=True)[-1]
 
     def form_cluster(self, one, two, three):
-        """Follows "Three hosts" on hosts that have the package, and returns the cluster secret."""
-        self.follow("1. Create the secret", one)
-        secret = (one.home / "millrace.secret").read_text()
-        self.configure(secret, one, two, three)
-        self.follow("4. Start the controllers", one, two, three)
-        self.follow("5. Form the cluster", two)
-        self.follow("6. Start the brokers", one, two, three)
-        self.follow("7. Try the cluster", three)
-        return secret
+        """Follows "Three hosts" from its second step on, on hosts that have the package."""
+        self.configure(one, two, three)
+        self.follow("3. Start the servers", one, two, three)
+        self.follow("4. Form the cluster", two)
+        for host in (one, two, three):
+            host.run(READY)
+        self.follow("5. Try the cluster", three)
 
     def in_sync(self, host):
         """The ISR of each partition of the page's topic, once the cluster is healthy."""
@@ -175,6 +183,7 @@ def check_backup_and_restore(deployment, targets):
 def test_the_deployment_page_works_as_written(deployment):
     one = deployment.boot("one", 1)
     deployment.follow("Install", one)
+    one.run("millrace-broker check")
     check_installed_files(one)
     assert deployment.follow("One host", one).endswith("hello\n")
     check_sandbox_and_crash(one)
@@ -182,7 +191,9 @@ def test_the_deployment_page_works_as_written(deployment):
 
     two, three = deployment.boot("two", 2), deployment.boot("three", 3)
     deployment.follow("Install", two, three)
-    secret = deployment.form_cluster(one, two, three)
+    deployment.set_up()
+    deployment.form_cluster(one, two, three)
+    deployment.shell(one, "millrace topic alter orders --partitions 3")
     assert deployment.in_sync(one) == [[1, 2, 3]] * 3
 
     # The lowest id is the one that forms new clusters, so it is the hardest to replace.
@@ -190,7 +201,7 @@ def test_the_deployment_page_works_as_written(deployment):
     assert deployment.records(two) == RECORDS
     spare = deployment.boot("spare", 1)
     deployment.follow("Install", spare)
-    deployment.configure(secret, spare)
+    deployment.configure(spare)
     deployment.follow("Replace a failed host", spare)
     assert deployment.in_sync(spare) == [[1, 2, 3]] * 3
 
@@ -208,8 +219,10 @@ def test_the_deployment_page_works_as_written(deployment):
 
     four = deployment.boot("four", 4)
     deployment.follow("Install from the tarball", four)
-    deployment.configure(secret, four)
-    deployment.follow("6. Start the brokers", four)
+    deployment.set_up("millrace-4.example.com")
+    deployment.configure(four)
+    deployment.follow("Add a broker", four)
+    four.run(READY)
     deployment.follow("Retire a broker", three)
     assert deployment.in_sync(four) == [[1, 2, 4]] * 3
 
@@ -224,58 +237,41 @@ def test_the_deployment_page_works_as_written(deployment):
 
 
 @pytest.mark.timeout(900)
-@needs("openssl")
-def test_the_cluster_is_secured_as_written_and_a_host_is_then_replaced(deployment):
-    steps = commands_of("secure/overview.md")
-    del steps["Try it"]  # test_documented_commands.py runs it.
-    create_cas, issue = steps.pop("1. Create the certificates")
-    (admit,) = steps.pop("6. Admit an application")
-    deployment.commands |= steps
-    deployment.unused |= set(steps)
-    one, two, three = (deployment.boot(name, number) for number, name in enumerate(["one", "two", "three"], 1))
-    deployment.follow("Install", one, two, three)
-    secret = deployment.form_cluster(one, two, three)
-    operator = deployment.directory / "operator"
-    operator.mkdir()
-
-    def configure(host):
-        name = f"millrace-{host.number}.example.com"
-        shutil.copytree(operator / name, host.home / name)
-        deployment.follow("2. Configure each host", host)
-
-    def create_profile(host):
-        (host.home / "admin.properties").write_text(admin)
-        deployment.follow("5. Create a profile", host)
-        deployment.variables[host] += steps["5. Create a profile"][0].splitlines(keepends=True)[-1]
-
-    subprocess.run(["bash", "-euc", create_cas + issue], cwd=operator, capture_output=True, check=True)
-    for host in (one, two, three):
-        configure(host)
-    deployment.follow("3. Start the cluster", one, two, three)
-    deployment.follow("4. Create the administrator", one)
-    admin = (one.home / "admin.properties").read_text()
-    for host in (one, two, three):
-        create_profile(host)
-    deployment.follow(HEALTHY, two)
+def test_a_new_cluster_serves_nothing_without_credentials_and_renews_them(deployment):
+    (admit,) = commands_of("secure/overview.md")["Admit an application"]
+    servers = one, two, three = [deployment.boot(name, number) for number, name in enumerate(["one", "two", "three"], 1)]
+    deployment.follow("Install", *servers)
+    deployment.set_up()
+    deployment.form_cluster(*servers)
     deployment.shell(two, "exec <<<shop-password\n" + admit)
-    assert not deployment.unused & set(steps)
-    assert "User:shop" in deployment.shell(three, "millrace status && millrace acl list")
 
-    # The application may produce and nothing else, and nothing is served without credentials.
+    # The application may produce and nothing else.
+    admin = two.run("cat /etc/millrace/admin.properties")
     (two.home / "shop.properties").write_text(re.sub(r"username=.*\n(.*)=.*", r"username=shop\n\1=shop-password", admin))
     as_shop = '--bootstrap "$HOST:9093" --command-config shop.properties'
     deployment.shell(two, f"echo 101 | millrace topic produce orders {as_shop}")
     assert "authoriz" in deployment.shell(two, f"! millrace topic consume orders --until-end {as_shop} 2>&1").lower()
-    two.run("! (exec 3<>/dev/tcp/127.0.0.1/9092)")
-    assert "TLS" in deployment.shell(two, "unset MILLRACE_CLIENT_PROFILE; ! millrace quorum status 2>&1")
 
-    one.destroy()
-    spare = deployment.boot("spare", 1)
-    deployment.follow("Install", spare)
-    deployment.configure(secret, spare)
-    subprocess.run(["bash", "-euc", issue], cwd=operator, capture_output=True, check=True)
-    configure(spare)
-    create_profile(spare)
-    deployment.follow("Replace a failed host", spare)
-    deployment.follow(HEALTHY, spare)
-    assert sorted(deployment.shell(spare, "millrace topic consume orders --until-end").split(), key=int) == [*RECORDS, "101"]
+    ports = re.findall(r"0\.0\.0\.0:(\d+)", two.run("ss -Hltn"))
+    assert sorted(ports, key=int) == ["9093", "10092", "11092", "12092"]
+    name = "millrace-2.example.com"
+    assert "TLS" in two.run(f"! millrace topic list --bootstrap {name}:9093 2>&1")
+    assert "TLS" in two.run(f"! millrace quorum status --controllers {name}:12092 --secret-file /etc/millrace/secret 2>&1")
+
+    def http_status(url, *options):
+        return two.run(f"curl -s -o /dev/null -w '%{{http_code}}' --cacert /etc/millrace/cluster-ca.pem {' '.join(options)} {url}")
+
+    token = '-H "Authorization: Bearer $(cat /etc/millrace/metrics.token)"'
+    for address in (f"{name}:10092", f"{name}:11092"):
+        assert [http_status(f"{scheme}://{address}/healthz") for scheme in ("http", "https")] == ["200", "200"]
+        assert http_status(f"http://{address}/metrics", token) == "403"
+        assert http_status(f"https://{address}/metrics") == "401"
+        assert http_status(f"https://{address}/metrics", '-H "Authorization: Bearer wrong"') == "401"
+        assert http_status(f"https://{address}/metrics", token) == "200"
+
+    deployment.set_up("--renew")
+    deployment.configure(*servers)
+    for host in servers:
+        wait_until(lambda host=host: "reloaded the TLS files" in host.run("journalctl --unit millrace-broker"), "the reload", every=0.5)
+    deployment.follow(HEALTHY, one)
+    assert deployment.records(three) == [*RECORDS, "101"]

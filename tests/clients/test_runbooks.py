@@ -339,8 +339,8 @@ def test_controllers_and_backups(book):
 
 
 def test_no_runbook_was_left_out(book):
-    """`top` has a test of its own, and `test_deployment.py` replaces hosts and disks.
+    """`top` has a test of its own, and `test_deployment.py` adds and replaces hosts and disks.
 
     `test_undelete.py` undeletes topics. `test_history.py` restores them, which needs an object store."""
     undoing = {"Undelete a topic", "Restore a topic to a time"}
-    assert set(book.lines) == {"Watch the cluster", "Replace a failed host", "Replace a broker's disk"} | undoing
+    assert set(book.lines) == {"Watch the cluster", "Replace a failed host", "Replace a broker's disk", "Add a broker"} | undoing

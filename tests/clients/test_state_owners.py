@@ -37,8 +37,9 @@ def settled(request):
     return wait_until(lambda: [code for code in [request()] if code not in RETRIABLE], "a final error code")[0]
 
 
-def commit(client, group, topic):
-    partitions = [{"partition_index": number, "committed_offset": 1, "committed_metadata": "x" * 4096} for number in range(PARTITIONS)]
+def commit(client, group, topic, metadata_bytes=4096):
+    metadata = "x" * metadata_bytes
+    partitions = [{"partition_index": number, "committed_offset": 1, "committed_metadata": metadata} for number in range(PARTITIONS)]
     fields = {"group_id": group, "generation_id_or_member_epoch": -1, "topics": [{"name": topic, "partitions": partitions}]}
     return settled(lambda: client.call("OffsetCommit", 8, **fields)["topics"][0]["partitions"][0]["error_code"])
 
@@ -103,6 +104,18 @@ def test_the_largest_principal_is_refused_and_named_while_others_continue(secure
     wait_until(lambda: f"millrace_controller_state_owner_at_limit{{{HOG}}} 1\n" in page(), "the owner after a restart")
     with secured.connect(user="hog") as hog:
         assert commit(hog, "again", topic) == POLICY_VIOLATION
+
+
+def test_without_logins_a_flood_of_small_groups_stops_only_its_own_address(topic):
+    with SmallControllers({"CLIENT": "PLAINTEXT"}) as cluster:
+        with cluster.admin() as admin:
+            admin.create_topic(topic, partitions=PARTITIONS)
+        with cluster.connect(source="127.0.0.2") as hog:
+            codes = (commit(hog, f"run-{number}", topic, metadata_bytes=512) for number in range(5_000))
+            assert next(filter(None, codes)) == POLICY_VIOLATION
+        with cluster.connect() as other:
+            assert commit(other, "newcomer", topic, metadata_bytes=512) == 0
+        assert owners(cluster)[0]["owner"] == "Address:127.0.0.2"
 
 
 def test_a_controller_whose_memory_was_lowered_warns_and_keeps_applications_running(secured, topic):

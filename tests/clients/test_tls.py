@@ -1,4 +1,4 @@
-"""Brokers, controllers and operators' commands that speak mutual TLS, with certificates made as docs/secure/overview.md says."""
+"""Brokers, controllers and operators' commands that speak mutual TLS, with certificates from `millrace setup`."""
 
 import os
 import re
@@ -9,25 +9,21 @@ import pytest
 from cluster import ROOT, Cluster, wait_until
 from launcher import Server
 from libraries import LIBRARIES, Record, create_topic
-from skips import needs
+from millrace_command import output
 from test_process import broker_command
-
-pytestmark = needs("openssl")
 
 NAMES = ("MILLRACE_TLS_CERT", "MILLRACE_TLS_KEY", "MILLRACE_TLS_CA")
 
 
-def issue_as_documented(directory, more_names=""):
-    """Runs the manual's commands, and returns the first host's directory. `more_names` extends each subjectAltName."""
-    blocks = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/secure/overview.md").read_text(), re.DOTALL)
-    commands = "".join(block for block in blocks if "openssl req -x509" in block).replace("DNS:$host", f"DNS:$host{more_names}")
-    subprocess.run(["bash", "-ec", commands], cwd=directory, capture_output=True, timeout=60, check=True)
-    return directory / "millrace-1.example.com"
+def issue_as_documented(directory, host="millrace-1.example.com"):
+    """Returns the host's directory."""
+    output("setup", host, "--dir", directory / "setup")
+    return directory / "setup" / host
 
 
 def certificates(directory):
     """The variables that turn on mutual TLS for a cluster on loopback."""
-    host = issue_as_documented(directory, ",DNS:localhost,IP:127.0.0.1")
+    host = issue_as_documented(directory, "127.0.0.1")
     return {name: str(host / file) for name, file in zip(NAMES, ("cluster.pem", "cluster.key", "cluster-ca.pem"), strict=True)}
 
 

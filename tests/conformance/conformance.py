@@ -136,7 +136,8 @@ def record_all(single, authorized, tiered, clustered):
 
 def replay_all(single, authorized, tiered, clustered):
     if single:
-        with running(running_cluster) as cluster:
+        # The recorded Kafka had one controller.
+        with running(lambda: running_cluster(controllers=1)) as cluster:
             for name in single:
                 yield from replay(cluster.bootstrap, name)
     if authorized:

@@ -1,8 +1,11 @@
 //! `millrace acl`: its subcommands and their output.
 
+mod file;
 pub(crate) mod selection;
+mod suggest;
 
 use crate::client_options::ClientOptions;
+use crate::input;
 use crate::output::Format;
 use crate::target::{Access, Sources};
 use anyhow::{Context, Result, anyhow, ensure};
@@ -12,6 +15,7 @@ use controlplane::operator::Table;
 use kafka_client::Client;
 use selection::Selection;
 use serde_json::json;
+use std::path::PathBuf;
 
 /// Well below the 10,000 records that a Kafka controller writes for one request.
 const REQUEST_ACLS_MAX: usize = 500;
@@ -50,6 +54,13 @@ enum Command {
         #[arg(long)]
         matching: bool,
     },
+    /// Print the fewest ACLs that allow what a client has done since the brokers started, as JSON for `import`
+    Suggest(suggest::Suggest),
+    /// Create the ACLs in a file from `suggest` or `list --json`. Other ACLs stay
+    Import {
+        /// The file, or - for stdin
+        file: PathBuf,
+    },
 }
 
 #[derive(Clone, Copy)]
@@ -61,13 +72,23 @@ enum Change {
 pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {
     let Arguments { command, client } = arguments;
     let access = match &command {
-        Command::List(_) => Access::Read,
-        Command::Create(_) | Command::Delete { .. } => Access::Change,
+        Command::List(_) | Command::Suggest(_) => Access::Read,
+        Command::Create(_) | Command::Delete { .. } | Command::Import { .. } => Access::Change,
     };
     let (change, acls) = match command {
         Command::Create(selection) => {
             selection.check_wildcards()?;
             (Change::Create, selection.acls()?)
+        }
+        Command::Import { file } => {
+            let acls = input::parse_file(&file, file::parse)?;
+            ensure!(!acls.is_empty(), "the file has no ACLs");
+            (Change::Create, acls)
+        }
+        Command::Suggest(suggest) => {
+            return client.run(sources, access, async |client, _, _| {
+                Format::Json.table(&table(&suggest.acls(client).await?))
+            });
         }
         Command::List(selection) => {
             return client.run(sources, access, async |client, _, format| {

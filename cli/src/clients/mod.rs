@@ -2,20 +2,23 @@
 
 pub(crate) mod owners;
 pub(crate) mod survey;
+pub(crate) mod usage;
 
 use self::survey::{Application, Connection, Survey};
 use crate::acl::selection::parse_principal;
 use crate::client_options::ClientOptions;
 use crate::controller::CredentialArgs;
-use crate::output::{Format, shorten};
+use crate::output::{self, Format, shorten};
 use crate::target::{Access, Sources};
 use anyhow::Result;
 use clap::Args;
 use control_api::client::ControlClient;
 use control_api::handshake::{Party, Role};
 use control_api::inspection::StateOwner;
+use control_api::security::acl::ResourceType;
 use controlplane::operator::Table;
 use kafka_client::error::Refusal;
+use kafka_client::usage::UsedPermission;
 use process_support::parse::{self, Addresses};
 use process_support::printable::Printable;
 use serde_json::{Value, json};
@@ -78,10 +81,19 @@ pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {
             (principal.is_none() || info.principal == principal)
                 && (client_id.is_none() || info.client_id == client_id)
         });
-        let table = match lists_connections {
-            true => connection_table(&survey.connections, format),
-            false => application_table(&survey::applications(&survey.connections), format),
-        };
+        if lists_connections {
+            let table = connection_table(&survey.connections, format);
+            return format.outcomes(&table, &survey.failures);
+        }
+        // The brokers that did not respond have been reported.
+        brokers.retain(|id, _| survey.connections.iter().any(|it| it.broker == *id));
+        let used = usage::collect(client, &brokers)
+            .await
+            .unwrap_or_else(|error| {
+                output::note(&format!("warning: {error:#}"));
+                Vec::new()
+            });
+        let table = application_table(&survey::applications(&survey.connections), &used, format);
         format.outcomes(&table, &survey.failures)
     })
 }
@@ -159,7 +171,13 @@ fn connection_table(connections: &[Connection], format: Format) -> Table {
     table
 }
 
-fn application_table(applications: &[Application], format: Format) -> Table {
+fn application_table(
+    applications: &[Application],
+    used: &[UsedPermission],
+    format: Format,
+) -> Table {
+    let [topics, groups] =
+        [ResourceType::Topic, ResourceType::Group].map(|it| usage::names(used, it));
     let mut table = Table::new(&[
         "principal",
         "client_id",
@@ -172,8 +190,23 @@ fn application_table(applications: &[Application], format: Format) -> Table {
         "throttled_ms",
         "errors",
         "last_error",
+        "topics",
+        "groups",
     ]);
     for application in applications {
+        let principal = application.name.principal.as_deref().unwrap_or_default();
+        let client_id = application.name.client_id.as_deref().unwrap_or_default();
+        let list = |names: &usage::Names<'_>| {
+            let names = names.get(&(principal, client_id)).into_iter().flatten();
+            let names = Vec::from_iter(names.copied());
+            match format {
+                Format::Json => json!(names),
+                Format::Text => name_cell(
+                    (!names.is_empty()).then_some(names.join(",").as_str()),
+                    format,
+                ),
+            }
+        };
         table.row([
             json!(application.name.principal),
             name_cell(application.name.client_id.as_deref(), format),
@@ -186,6 +219,8 @@ fn application_table(applications: &[Application], format: Format) -> Table {
             json!(application.throttled_ms),
             json!(application.errors),
             error_name(application.last_error),
+            list(&topics),
+            list(&groups),
         ]);
     }
     table

@@ -8,6 +8,7 @@ use super::args::{
 use super::deletions;
 use crate::output::{self, StdoutClosed};
 use crate::password;
+use crate::setup::ADMINISTRATOR;
 use crate::target::{self, Access, Identity, Sources};
 use anyhow::Context;
 use config_tables::advice::broker_warning;
@@ -315,9 +316,20 @@ pub(super) async fn quorum(command: QuorumCommand) -> anyhow::Result<ExitCode> {
             print!("{table}");
             return Ok(ExitCode::SUCCESS);
         }
-        QuorumCommand::Init { wait, ask } => {
+        QuorumCommand::Init {
+            admin_password_file,
+            wait,
+            ask,
+        } => {
             let json = ask.json;
-            operator::init_quorum(&client(ask)?, Duration::from_secs(wait.wait_seconds)).await?;
+            let password = admin_password_file
+                .map(|it| password::read(Some(&it)))
+                .transpose()?;
+            let client = client(ask)?;
+            operator::init_quorum(&client, Duration::from_secs(wait.wait_seconds)).await?;
+            if let Some(password) = password {
+                operator::create_first_user(&client, ADMINISTRATOR, password.as_bytes()).await?;
+            }
             let object = json!({ "status": "formed" });
             return Ok(report(json, "the cluster is formed", &object));
         }

@@ -351,6 +351,9 @@ pub(super) enum QuorumCommand {
     Status(AskArgs),
     /// Form a new cluster from running controllers whose data directories are empty. It leaves an existing cluster as it is
     Init {
+        /// Then create the user `admin` with the password in this file, unless the cluster has users
+        #[arg(long, value_name = "FILE", value_parser = parse::path())]
+        admin_password_file: Option<PathBuf>,
         #[command(flatten)]
         wait: WaitArgs,
         #[command(flatten)]
@@ -412,7 +415,7 @@ pub(crate) struct FeaturesArgs {
     pub(super) ask: AskArgs,
 }
 
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub(crate) struct AskArgs {
     /// Addresses of the controllers
     #[arg(long, env = "MILLRACE_CONTROLLERS", value_name = "HOST:PORT,...")]

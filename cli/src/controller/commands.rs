@@ -7,13 +7,16 @@ use super::args::{
     DeleteBackupArgs, FeaturesArgs, LossesArgs, QuorumCommand, ReassignArgs, ReplicasArgs,
     RestoreArgs, RestoreTopicArgs,
 };
+use super::status_wait;
 use super::{bucket_restore, mirror, quorum_restore};
 use crate::confirm::Confirmation;
 use crate::target::{Access, Identity, Sources};
 use anyhow::Result;
 use clap::{Args, Subcommand};
+use process_support::parse::{self, SECONDS};
 use std::fmt::Display;
 use std::process::ExitCode;
+use std::time::Duration;
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
@@ -65,6 +68,13 @@ pub(crate) struct StatusArgs {
     /// Also show each controller's state in both Raft groups
     #[arg(short, long)]
     verbose: bool,
+    /// First wait until you may stop another server: every controller votes, and every replica is in sync. Prints what is missing
+    #[arg(long)]
+    wait: bool,
+    /// How long --wait waits, in seconds or with a unit
+    #[arg(long, value_name = "DURATION", default_value = "1d", requires = "wait")]
+    #[arg(value_parser = parse::duration(SECONDS, 1..=u64::from(u32::MAX)))]
+    wait_seconds: u64,
     #[command(flatten)]
     ask: AskArgs,
 }
@@ -91,6 +101,10 @@ pub(crate) fn run(command: Command, sources: &Sources) -> Result<ExitCode> {
             on_runtime(bucket_restore::run(&it.args, it.confirmation)).map(admin::show)
         }
         Command::Restore(it) => on_runtime(quorum_restore::restore(it.args, it.confirmation)),
+        Command::Status(it) if it.wait => {
+            let time = Duration::from_secs(it.wait_seconds);
+            status_wait::run(it.ask, sources, it.verbose, time)
+        }
         Command::Status(mut it) => {
             check_target(&mut it.ask, sources, Access::Read)?;
             on_runtime(admin::status(it.ask, it.verbose))

@@ -231,7 +231,7 @@ async fn inspect_destination(
             .and_then(|it| it.parse::<Handover>().ok());
         let source_id = source.topic_ids.get(name).map(|it| TopicId(it.0));
         if handover.is_none_or(|it| Some(it.source_id) != source_id) {
-            let detail = "the destination has another topic of this name; delete it, exclude it, or use `mirror reverse`";
+            let detail = "the destination has another topic of this name; exclude it, or use `mirror reverse` if it was the source of this one";
             findings.add(Verdict::Blocked, "destination", name, detail.to_owned());
         }
     }

@@ -53,6 +53,10 @@ pub(super) struct ServeArgs {
     data: PathBuf,
     #[command(flatten)]
     credentials: CredentialArgs,
+    /// Also accept and connect to peers that have no TLS, while you turn mutual TLS on or off
+    #[arg(long, env = "MILLRACE_TLS_OPTIONAL", value_name = "BOOL")]
+    #[arg(action = ArgAction::Set, value_parser = BoolishValueParser::new(), default_value = "false")]
+    tls_optional: bool,
     /// Fence a broker that sends no heartbeat for this long, in milliseconds or with a unit
     #[arg(
         long,
@@ -138,7 +142,11 @@ pub(super) async fn run(args: ServeArgs) -> anyhow::Result<()> {
     } else if args.auto_init {
         options.formation = Formation::Automatic;
     }
-    let node = RunningNode::start_with(args.resolve()?, options).await?;
+    let monitoring = args.monitoring.clone();
+    let config = args.resolve()?;
+    monitoring.protect_metrics(&config.credentials)?;
+    (config.credentials.reload_secret_in_background()).context("cannot start a thread")?;
+    let node = RunningNode::start_with(config, options).await?;
     tokio::select! {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
@@ -184,9 +192,13 @@ impl ServeArgs {
                 "other hosts cannot connect to a wildcard address; set --advertise to an address of this host"
             );
         }
+        let credentials = self
+            .credentials
+            .load()?
+            .with_optional_tls(self.tls_optional);
         Ok(NodeConfig {
             id: self.id,
-            credentials: self.credentials.load()?,
+            credentials: credentials.map_err(anyhow::Error::msg)?,
             listen: self.listen,
             peers,
             join: Addresses::concat(&self.join),

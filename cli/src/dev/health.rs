@@ -162,7 +162,12 @@ fn set_defaults(cluster: &Cluster) -> Result<(), Failure> {
 
 fn create_administrator(cluster: &Cluster) -> Result<(), Failure> {
     let mut command = Command::new(cluster.program(Kind::Controller));
-    command.args(["user", "create", security::ADMINISTRATOR, "--password-file"]);
+    command.args([
+        "user",
+        "create",
+        crate::setup::ADMINISTRATOR,
+        "--password-file",
+    ]);
     command.arg(security::path(cluster, security::PASSWORD_FILE));
     ask_controllers(cluster, command)
 }

@@ -289,7 +289,7 @@ pub(super) fn quoted(path: &Path) -> String {
 }
 
 /// Writes a file so that a reader sees either the old or the new content.
-pub(super) fn replace_file(path: &Path, text: &str, mode: u32) -> Result<()> {
+pub(crate) fn replace_file(path: &Path, text: &str, mode: u32) -> Result<()> {
     use std::io::Write;
     use std::os::unix::fs::OpenOptionsExt;
 

@@ -11,7 +11,7 @@ pub(crate) mod discovery;
 mod external;
 mod health;
 mod http;
-mod layout;
+pub(crate) mod layout;
 mod memory;
 mod process;
 mod security;

@@ -2,20 +2,17 @@
 //! password, and the settings with which clients log in as the administrator.
 
 use super::layout::{Cluster, Kind, quoted, replace_file};
+use crate::certificates::Authority;
 use crate::output;
+use crate::setup::ADMINISTRATOR;
 use anyhow::{Context, Result};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
-};
 use serde_json::{Value, json};
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-pub(super) const ADMINISTRATOR: &str = "admin";
 pub(super) const PASSWORD_FILE: &str = "admin.password";
 pub(super) const JAVA_FILE: &str = "client.properties";
 const LIBRDKAFKA_FILE: &str = "librdkafka.properties";
@@ -136,30 +133,9 @@ pub(super) fn json(cluster: &Cluster) -> Value {
 /// The CA's certificate and the brokers' keystore. The CA's key is discarded, so a client that
 /// trusts this CA trusts only loopback and `names`.
 fn certificates(names: &[&str]) -> Result<(String, String), rcgen::Error> {
-    let ca_key = KeyPair::generate()?;
-    let mut ca = CertificateParams::default();
-    ca.distinguished_name
-        .push(DnType::CommonName, "Millrace development CA");
-    ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    let ca_pem = ca.self_signed(&ca_key)?.pem();
-
-    let key = KeyPair::generate()?;
-    let names = LOOPBACK_NAMES
-        .iter()
-        .chain(names)
-        .map(|it| (*it).to_owned());
-    let mut broker = CertificateParams::new(Vec::from_iter(names))?;
-    broker
-        .distinguished_name
-        .push(DnType::CommonName, "localhost");
-    broker.use_authority_key_identifier_extension = true;
-    broker.extended_key_usages = vec![
-        ExtendedKeyUsagePurpose::ServerAuth,
-        ExtendedKeyUsagePurpose::ClientAuth,
-    ];
-    let certificate = broker.signed_by(&key, &Issuer::new(ca, ca_key))?;
-    Ok((ca_pem, key.serialize_pem() + &certificate.pem()))
+    let authority = Authority::new("Millrace development CA", rcgen::KeyPair::generate()?);
+    let issued = authority.issue(&[&LOOPBACK_NAMES[..], names].concat(), None)?;
+    Ok((authority.certificate()?, issued.key + &issued.certificate))
 }
 
 /// Java reads a properties file as Latin-1, with backslash escapes.

@@ -1,5 +1,6 @@
 //! `millrace group list` and `describe`.
 
+use crate::model::age::{AgeReader, largest_backlogs};
 use crate::model::lag::{Logs, Progress};
 use crate::output::Format;
 use anyhow::{Context, Result};
@@ -10,6 +11,8 @@ use kafka_client::share_groups::SHARE;
 use kafka_client::{Client, retry};
 use serde_json::json;
 use std::collections::BTreeMap;
+
+const AGED_PARTITIONS_MAX: usize = 64;
 
 /// The members that are assigned each partition.
 type Owners<'a> = BTreeMap<TopicPartition, Vec<&'a Member>>;
@@ -50,14 +53,30 @@ pub(super) async fn describe(client: &mut Client, name: &str, format: Format) ->
     }
     let keys = Vec::from_iter(owners.keys().cloned());
     let logs = client.log_ranges(&keys).await?;
-    let partitions = partitions_table(&group, &progress, &owners, &logs);
-    let mut summary = Table::new(&["group", "state", "type", "assignor", "total_lag"]);
+    let backlogs = largest_backlogs(&progress, &logs, AGED_PARTITIONS_MAX);
+    let ages = AgeReader::default().read(client, &backlogs).await;
+    let partitions = partitions_table(&group, &progress, &owners, &logs, &ages);
+    let total_lag = progress.total_lag(&logs);
+    let mut summary = Table::new(&[
+        "group",
+        "state",
+        "type",
+        "assignor",
+        "total_lag",
+        "lag_seconds",
+    ]);
     summary.row([
         json!(name),
         json!(group.state),
         json!(group.kind),
         json!(Some(&group.assignor).filter(|name| !name.is_empty())),
-        json!(progress.total_lag(&logs)),
+        json!(total_lag),
+        json!(
+            ages.values()
+                .max()
+                .copied()
+                .or(total_lag.filter(|it| *it == 0))
+        ),
     ]);
     let mut text = format!("{}\n{}", summary.text(), partitions.text());
     if !group.members.is_empty() {
@@ -69,10 +88,32 @@ pub(super) async fn describe(client: &mut Client, name: &str, format: Format) ->
     format.print(&text, &object)
 }
 
-fn partitions_table(group: &Group, progress: &Progress, owners: &Owners<'_>, logs: &Logs) -> Table {
+fn partitions_table(
+    group: &Group,
+    progress: &Progress,
+    owners: &Owners<'_>,
+    logs: &Logs,
+    ages: &BTreeMap<TopicPartition, i64>,
+) -> Table {
     let mut table = Table::new(match group.kind {
-        SHARE => &["topic", "partition", "start", "end", "lag", "members"],
-        _ => &["topic", "partition", "committed", "end", "lag", "member"],
+        SHARE => &[
+            "topic",
+            "partition",
+            "start",
+            "end",
+            "lag",
+            "members",
+            "lag_seconds",
+        ],
+        _ => &[
+            "topic",
+            "partition",
+            "committed",
+            "end",
+            "lag",
+            "member",
+            "lag_seconds",
+        ],
     });
     for (key, members) in owners {
         table.row([
@@ -85,6 +126,11 @@ fn partitions_table(group: &Group, progress: &Progress, owners: &Owners<'_>, log
                 SHARE => json!(members.len()),
                 _ => json!(members.last().map(|member| &member.id)),
             },
+            json!(
+                ages.get(key)
+                    .copied()
+                    .or(progress.lag(key, logs).filter(|it| *it == 0))
+            ),
         ]);
     }
     table

@@ -1,5 +1,6 @@
 //! Health, lag and size, as every command shows them.
 
+pub(crate) mod age;
 pub(crate) mod health;
 pub(crate) mod lag;
 pub(crate) mod records;

@@ -8,7 +8,7 @@ use process_support::parse;
 use std::path::Path;
 use toml::{Table, Value};
 
-const LISTENER_PREFIX: &str = "listener.name.";
+pub(super) const LISTENER_PREFIX: &str = "listener.name.";
 
 /// Each setting of the file: its flag, its key as written, and its value as the flag takes it.
 pub(super) fn read<'a>(
@@ -66,7 +66,7 @@ fn settings(command: &Command) -> impl Iterator<Item = &Arg> {
     arguments.filter(|arg| arg.get_long() != Some("config"))
 }
 
-fn setting<'a>(command: &'a Command, key: &str) -> Option<&'a Arg> {
+pub(super) fn setting<'a>(command: &'a Command, key: &str) -> Option<&'a Arg> {
     let flag = key.replace(['_', '.'], "-");
     settings(command).find(|arg| arg.get_long() == Some(flag.as_str()))
 }

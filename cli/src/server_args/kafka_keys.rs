@@ -71,20 +71,24 @@ fn equivalent(name: &str, server: Server) -> Option<String> {
 /// Settings that the controllers store for the whole cluster.
 fn dynamic(name: &str, value: &str) -> Option<String> {
     let value = dynamic_value(name, value);
+    let name = dynamic_key(name)?;
+    Some(format!(
+        "remove it, and run `millrace cluster config --set {name}={value}` once the cluster is up"
+    ))
+}
+
+/// The cluster's config that replaces this key.
+pub(super) fn dynamic_key(name: &str) -> Option<&str> {
     let topic_default = topic_key(name).filter(|key| key.acts);
     let replacement = in_milliseconds(name).or(topic_default.and_then(|key| key.broker_key));
     let name = replacement.unwrap_or(name);
     let is_dynamic = BROKER_KEYS.iter().any(|key| key.name == name)
         || name.ends_with(".replication.throttled.rate");
-    is_dynamic.then(|| {
-        format!(
-            "remove it, and run `millrace cluster config --set {name}={value}` once the cluster is up"
-        )
-    })
+    is_dynamic.then_some(name)
 }
 
 /// The value for the key that replaces this one, which may have another unit.
-fn dynamic_value(name: &str, value: &str) -> String {
+pub(super) fn dynamic_value(name: &str, value: &str) -> String {
     let (unit, unit_ms) = match name.rsplit('.').next() {
         Some("hours") => ("h", 3_600_000),
         Some("minutes") => ("m", 60_000),
@@ -98,7 +102,7 @@ fn dynamic_value(name: &str, value: &str) -> String {
     }
 }
 
-fn unsupported(name: &str, server: Server) -> Option<&'static str> {
+pub(super) fn unsupported(name: &str, server: Server) -> Option<&'static str> {
     if name == "process.roles" {
         return Some("remove it; millrace-broker and millrace-controller are separate programs");
     }

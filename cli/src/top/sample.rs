@@ -3,6 +3,7 @@
 use super::clients::{ClientSample, ClientSampler};
 use crate::clients::owners;
 use crate::controller::Controllers;
+use crate::model::age::{AgeReader, Backlog, largest_backlogs};
 use crate::model::health::BrokersView;
 use crate::model::lag::{Logs, Progress};
 use crate::model::size::{self, LocalSizes};
@@ -25,6 +26,9 @@ use std::time::{Duration, Instant};
 
 /// Each group costs two requests for each sample.
 const GROUPS_MAX: usize = 200;
+/// Ages are shown for the groups with the most lag, from their partitions with the most lag.
+const AGED_GROUPS_MAX: usize = 10;
+const AGED_PARTITIONS_MAX: usize = 2;
 const CONTROLLER_TIME_MAX: Duration = Duration::from_secs(3);
 /// Every controller sends its whole metadata for a verdict.
 const VERDICT_PAUSE_MIN: Duration = Duration::from_secs(5);
@@ -62,6 +66,8 @@ pub(super) struct Group {
     pub(super) state: String,
     /// `None` if one of its partitions has no leader.
     pub(super) lag: Option<i64>,
+    pub(super) lag_seconds: Option<i64>,
+    backlogs: Vec<Backlog>,
 }
 
 /// Runs until the receiver is dropped.
@@ -77,8 +83,12 @@ pub(super) fn watch_brokers(
             let (mut client, mut previous) = (brokers.connect().await?, None);
             let mut groups = BTreeMap::new();
             let mut clients = ClientSampler::default();
+            let mut ages = AgeReader::default();
             loop {
                 let mut sample = take(&mut client, &mut previous, &mut groups).await;
+                if let Ok(sample) = &mut sample {
+                    add_ages(&mut client, &mut ages, &mut sample.groups).await;
+                }
                 if !shows_clients.load(Ordering::Relaxed) {
                     clients = ClientSampler::default();
                 } else if let Ok(sample) = &mut sample {
@@ -202,18 +212,31 @@ async fn refresh_groups(
         listed.truncate(GROUPS_MAX);
     }
     for (name, it) in listed {
-        let lag = Progress::read(client, &name, &it.kind)
-            .await?
-            .total_lag(logs);
+        let progress = Progress::read(client, &name, &it.kind).await?;
+        let lag = progress.total_lag(logs);
         let group = Group {
             sampled_at: now(),
             name: name.clone(),
             state: it.state,
             lag,
+            lag_seconds: lag.filter(|it| *it == 0),
+            backlogs: largest_backlogs(&progress, logs, AGED_PARTITIONS_MAX),
         };
         groups.insert(name, group);
     }
     Ok(())
+}
+
+async fn add_ages(client: &mut Client, reader: &mut AgeReader, groups: &mut [Group]) {
+    let mut lagging = Vec::from_iter(groups.iter_mut().filter(|it| it.lag > Some(0)));
+    lagging.sort_by_key(|it| std::cmp::Reverse(it.lag));
+    for group in lagging.into_iter().take(AGED_GROUPS_MAX) {
+        group.lag_seconds = reader
+            .read(client, &group.backlogs)
+            .await
+            .into_values()
+            .max();
+    }
 }
 
 fn or_gap<T: Default>(result: Result<T>, part: &str, gaps: &mut Vec<String>) -> T {

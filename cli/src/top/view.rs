@@ -431,12 +431,17 @@ fn topics(sample: &Sample) -> Pane {
 fn groups(sample: &Sample) -> Pane {
     let mut groups: Vec<_> = sample.groups.iter().collect();
     groups.sort_by_key(|it| Reverse(it.lag.unwrap_or(i64::MAX)));
-    let rows = groups
-        .iter()
-        .map(|it| vec![it.name.clone(), it.state.clone(), known(it.lag)]);
+    let rows = groups.iter().map(|it| {
+        vec![
+            it.name.clone(),
+            it.state.clone(),
+            known(it.lag),
+            known(it.lag_seconds),
+        ]
+    });
     Pane {
         title: "Groups",
-        header: &["GROUP", "STATE", "LAG"],
+        header: &["GROUP", "STATE", "LAG", "LAG_S"],
         rows: rows.collect(),
     }
 }

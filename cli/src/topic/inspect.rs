@@ -7,6 +7,11 @@ use controlplane::operator::Table;
 use kafka_client::Client;
 use kafka_client::configs::Resource;
 use serde_json::json;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::timeout;
+
+const MOVES_TIME_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
 pub(super) struct Describe {
@@ -19,8 +24,22 @@ pub(super) struct Describe {
 
 pub(super) async fn list(client: &mut Client, format: Format) -> Result<()> {
     let mut table = Table::new(&["topic", "partitions", "replicas"]);
-    for (name, partitions) in client.metadata(None).await?.topics {
-        let replicas = partitions.values().next().map(|first| first.replicas.len());
+    let topics = client.metadata(None).await?.topics;
+    // A new replica is out of sync. The list must work without the controllers, and for any user.
+    let mut firsts = topics.values().filter_map(|it| it.values().next());
+    let mut moves = Vec::new();
+    if firsts.any(|it| it.isr.len() < it.replicas.len())
+        && let Ok(Ok(found)) = timeout(MOVES_TIME_MAX, client.reassignments()).await
+    {
+        moves = found;
+    }
+    let moves = moves.into_iter();
+    let adding = BTreeMap::from_iter(moves.map(|it| (it.partition, it.adding.len())));
+    for (name, partitions) in topics {
+        let replicas = partitions.iter().next().map(|(index, first)| {
+            let adding = adding.get(&(name.clone(), *index)).unwrap_or(&0);
+            first.replicas.len().saturating_sub(*adding)
+        });
         table.row([json!(name), json!(partitions.len()), json!(replicas)]);
     }
     format.table(&table)

@@ -24,7 +24,7 @@ mod share_session;
 pub(crate) mod storage;
 mod subscription;
 mod template;
-mod time_search;
+pub(crate) mod time_search;
 mod trim;
 
 use crate::client_options::ClientOptions;

@@ -18,6 +18,7 @@ use wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 /// Usually the first batch has the record, and a broker returns that batch whatever its size.
 const FIRST_FETCH_BYTES: i32 = 4 << 10;
 const FETCH_BYTES: i32 = 1 << 20;
+const FIRST_RECORD_FETCHES_MAX: usize = 3;
 const FETCH_WAIT_MS: i32 = 500;
 
 /// Partitions without such a record are left out.
@@ -40,13 +41,37 @@ pub(super) async fn first_offsets_at(
         while search.next < end {
             let step = retry(async || search.step(client, &mut cached).await).await;
             let (topic, index) = &partition;
-            if step.with_context(|| format!("cannot search partition {topic}-{index}"))? {
+            let timestamp =
+                step.with_context(|| format!("cannot search partition {topic}-{index}"))?;
+            if timestamp.is_some() {
                 found.insert(partition.clone(), search.next);
                 break;
             }
         }
     }
     Ok(found)
+}
+
+/// The timestamp of the first record among these offsets, if a few fetches find one.
+pub(crate) async fn first_timestamp(
+    client: &mut Client,
+    partition: &TopicPartition,
+    offsets: Range<i64>,
+    cached: &mut Option<Metadata>,
+) -> Result<Option<i64>> {
+    let mut search = Search {
+        partition,
+        time_ms: i64::MIN,
+        next: offsets.start,
+        bytes_max: FIRST_FETCH_BYTES,
+    };
+    for _ in 0..FIRST_RECORD_FETCHES_MAX {
+        let timestamp = search.step(client, cached).await?;
+        if timestamp.is_some() || search.next >= offsets.end {
+            return Ok(timestamp);
+        }
+    }
+    Ok(None)
 }
 
 struct Search<'a> {
@@ -58,8 +83,12 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// One fetch. Returns whether the search ends at `next`.
-    async fn step(&mut self, client: &mut Client, cached: &mut Option<Metadata>) -> Result<bool> {
+    /// One fetch. If the search ends at `next`, returns the timestamp of that record.
+    async fn step(
+        &mut self,
+        client: &mut Client,
+        cached: &mut Option<Metadata>,
+    ) -> Result<Option<i64>> {
         let (topic, index) = self.partition;
         // After a failure, the next step reads the metadata again.
         let metadata = match cached.take().filter(|it| it.topics.contains_key(topic)) {
@@ -84,7 +113,7 @@ impl Search<'_> {
             topics: Array::from(&topics),
             ..Default::default()
         };
-        let mut is_found = false;
+        let mut timestamp = None;
         let fetched = client.call(metadata.leader(topic, *index)?, &request, |response| {
             check(response.error_code, None)?;
             let mut all = response
@@ -94,7 +123,8 @@ impl Search<'_> {
             let data = all.next().context("the response has no partition")?;
             check(data.error_code, None)?;
             read_records(data.records, AbortedFilter::default(), |record| {
-                is_found = record.offset >= self.next && record.timestamp >= self.time_ms;
+                let is_found = record.offset >= self.next && record.timestamp >= self.time_ms;
+                timestamp = is_found.then_some(record.timestamp);
                 Ok(match is_found {
                     true => ControlFlow::Break(()),
                     false => ControlFlow::Continue(()),
@@ -104,6 +134,6 @@ impl Search<'_> {
         self.next = fetched.await?.max(self.next);
         self.bytes_max = FETCH_BYTES;
         *cached = Some(metadata);
-        Ok(is_found)
+        Ok(timestamp)
     }
 }

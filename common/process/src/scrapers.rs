@@ -1,13 +1,15 @@
 //! Who reads `/metrics` and its like: the same rules at both planes' processes.
 //!
-//! Scrapers need no secret, so they may cost little: so many connections at a time, each for so long, and none that says nothing. At
+//! Probes need no secret, so they may cost little: so many connections at a time, each for so long, and none that says nothing. At
 //! the limit, a new connection replaces the one that has been idle longest, so idle clients cannot block a probe.
 
 mod family;
+mod protection;
 mod scrape;
 mod slots;
 
 pub use family::{Family, escape_label};
+pub use protection::{Protection, TlsSource, TokenCheck};
 pub use scrape::{OffsetSource, Scrape, partition_metrics, set_partition_metrics};
 
 use axum::Router;
@@ -18,13 +20,14 @@ use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::serve::IncomingStream;
 use slots::{Activity, Slot, Slots};
+use std::future::poll_fn;
 use std::io;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep, sleep};
 
 /// A connection must say something within this.
@@ -34,25 +37,33 @@ const CONNECTION_TIME_MAX: Duration = Duration::from_secs(60);
 /// After a failed accept, which is mostly a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
+/// The first byte of a TLS connection (RFC 8446, 5.1).
+const TLS_HANDSHAKE: u8 = 22;
+
 /// Serves pages, on so many connections at a time, until the listener fails.
 pub async fn serve(listener: TcpListener, connections: usize, pages: Router) -> io::Result<()> {
-    let listener = Bounded {
-        listener,
-        slots: Slots::new(connections),
-    };
+    let (sender, receiver) = mpsc::channel(1);
     let pages = pages.layer(middleware::from_fn(track));
-    let service = pages.into_make_service_with_connect_info::<Activity>();
-    axum::serve(listener, service).await
+    let service = pages.into_make_service_with_connect_info::<Scraper>();
+    tokio::select! {
+        served = axum::serve(Negotiated(receiver), service) => served,
+        () = accept(listener, Slots::new(connections), sender) => Ok(()),
+    }
 }
 
 /// Protects a connection from eviction while its request is handled.
 async fn track(
-    ConnectInfo(activity): ConnectInfo<Activity>,
+    ConnectInfo(scraper): ConnectInfo<Scraper>,
     request: Request,
     next: Next,
 ) -> Response {
+    let Scraper { activity, has_tls } = scraper;
     activity.set_busy();
-    let mut response = next.run(request).await;
+    let refusal = Protection::installed().refusal(request.uri().path(), request.headers(), has_tls);
+    let mut response = match refusal {
+        Some(refusal) => refusal,
+        None => next.run(request).await,
+    };
     activity.touch();
     // Clients that scrape without a pause are never idle, and must take turns too.
     if activity.is_at_limit() {
@@ -62,46 +73,83 @@ async fn track(
     response
 }
 
-impl Connected<IncomingStream<'_, Bounded>> for Activity {
-    fn connect_info(stream: IncomingStream<'_, Bounded>) -> Self {
-        stream.io().slot.activity.clone()
+#[derive(Clone)]
+struct Scraper {
+    activity: Activity,
+    has_tls: bool,
+}
+
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+type Connection = (Box<dyn Stream>, Scraper);
+
+impl std::fmt::Debug for Scraper {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a scraper")
     }
 }
 
-/// Takes so many connections at a time; more wait in the kernel's queue.
-struct Bounded {
-    listener: TcpListener,
-    slots: Slots,
+impl Connected<IncomingStream<'_, Negotiated>> for Scraper {
+    fn connect_info(stream: IncomingStream<'_, Negotiated>) -> Self {
+        stream.remote_addr().clone()
+    }
 }
 
-impl axum::serve::Listener for Bounded {
-    type Io = Held;
-    type Addr = SocketAddr;
+/// The connections that have chosen between TLS and plaintext.
+struct Negotiated(mpsc::Receiver<Connection>);
 
-    async fn accept(&mut self) -> (Held, SocketAddr) {
-        loop {
-            match self.listener.accept().await {
-                Ok((stream, address)) => {
-                    let slot = self.slots.acquire().await;
-                    let held = Held {
-                        stream,
-                        end: Box::pin(sleep(FIRST_BYTE_TIME_MAX)),
-                        silent: true,
-                        slot,
-                    };
-                    return (held, address);
-                }
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection on the metrics port; retrying");
-                    sleep(ACCEPT_PAUSE).await;
-                }
+impl axum::serve::Listener for Negotiated {
+    type Io = Box<dyn Stream>;
+    type Addr = Scraper;
+
+    async fn accept(&mut self) -> Connection {
+        (self.0.recv().await).expect("the sender should live as long as the server")
+    }
+
+    fn local_addr(&self) -> io::Result<Scraper> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}
+
+/// Takes as many connections at a time as there are slots; more wait in the kernel's queue.
+async fn accept(listener: TcpListener, mut slots: Slots, negotiated: mpsc::Sender<Connection>) {
+    loop {
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection on the metrics port; retrying");
+                sleep(ACCEPT_PAUSE).await;
+                continue;
             }
-        }
+        };
+        let slot = slots.acquire().await;
+        let held = Held {
+            stream,
+            end: Box::pin(sleep(FIRST_BYTE_TIME_MAX)),
+            silent: true,
+            slot,
+        };
+        let negotiated = negotiated.clone();
+        tokio::spawn(async move {
+            match negotiate(held).await {
+                Ok(connection) => drop(negotiated.send(connection).await),
+                Err(error) => tracing::debug!(%error, "a TLS handshake on the metrics port failed"),
+            }
+        });
     }
+}
 
-    fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
-    }
+async fn negotiate(mut held: Held) -> io::Result<Connection> {
+    let activity = held.slot.activity.clone();
+    let (stream, has_tls): (Box<dyn Stream>, bool) = match Protection::installed().acceptor() {
+        Some(acceptor) if held.first_byte().await? == TLS_HANDSHAKE => {
+            (Box::new(acceptor.accept(held).await?), true)
+        }
+        _ => (Box::new(held), false),
+    };
+    Ok((stream, Scraper { activity, has_tls }))
 }
 
 /// A connection that counts until it is closed, and reads as closed once its time is over.
@@ -114,6 +162,20 @@ struct Held {
 }
 
 impl Held {
+    /// It stays in the socket. It is 0 if the connection ends first.
+    async fn first_byte(&mut self) -> io::Result<u8> {
+        let mut first = [0];
+        let peeking = poll_fn(|context| {
+            if self.has_ended(context) {
+                return Poll::Ready(Ok(0));
+            }
+            self.stream
+                .poll_peek(context, &mut ReadBuf::new(&mut first))
+        });
+        peeking.await?;
+        Ok(first[0])
+    }
+
     fn has_ended(&mut self, context: &mut Context<'_>) -> bool {
         self.slot.is_evicted(context) || self.end.as_mut().poll(context).is_ready()
     }
@@ -168,6 +230,7 @@ impl AsyncWrite for Held {
 mod tests {
     use super::*;
     use axum::routing::get;
+    use std::net::SocketAddr;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::time::timeout;
 

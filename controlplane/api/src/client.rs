@@ -261,6 +261,10 @@ impl ControlClient {
         leader.map_or(Duration::ZERO, |leader| self.pool.round_trip(&leader))
     }
 
+    pub fn credentials(&self) -> &secured::Credentials {
+        &self.party.credentials
+    }
+
     /// A controller from before feature level 11 closes the connection.
     pub async fn inspect(
         &self,

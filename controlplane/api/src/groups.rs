@@ -181,6 +181,8 @@ pub struct LogEnd {
     pub partition: u32,
     pub log_start: i64,
     pub offset: i64,
+    /// Retention will soon delete the records before this offset. It is 0 below feature level 12.
+    pub expiring_end: i64,
 }
 
 /// A group that has members.

@@ -38,7 +38,7 @@ const CLIENT: &[u8] = b"millrace client";
 
 /// How records of TLS begin, and how one without TLS tells whoever begins it that there is none: the fatal alert `protocol_version`
 /// (RFC 8446, 5.1 and 6).
-const TLS_HANDSHAKE: &[u8] = &[22, 3];
+pub(crate) const TLS_HANDSHAKE: &[u8] = &[22, 3];
 const TLS_ALERT: &[u8] = &[21, 3];
 const NO_TLS: &[u8] = &[21, 3, 3, 0, 2, 2, 70];
 

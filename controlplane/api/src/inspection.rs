@@ -2,6 +2,7 @@
 //!
 //! They have a frame kind of their own, which is never relayed to a leader.
 
+use crate::server_security::ServerSecurity;
 use rkyv::{Archive, Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -11,6 +12,8 @@ pub enum Inspection {
     /// Applies these settings of `process_support::log_levels` first.
     LogLevels(Vec<LogLevel>),
     Store,
+    /// Needs feature level 12.
+    Security,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -20,6 +23,7 @@ pub enum Inspected {
     Owners(Vec<StateOwner>),
     LogLevels(Vec<LogLevel>),
     Store(StoreState),
+    Security(ServerSecurity),
 }
 
 /// What the metadata says about the object store.
@@ -75,6 +79,7 @@ crate::formats! {
         2 Owners,
         3 LogLevels(Vec<LogLevel>),
         4 Store,
+        5 Security,
     }
 }
 
@@ -84,5 +89,6 @@ crate::formats! {
         2 Owners(Vec<StateOwner>),
         3 LogLevels(Vec<LogLevel>),
         4 Store(StoreState),
+        5 Security(ServerSecurity),
     }
 }

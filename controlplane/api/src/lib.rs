@@ -45,6 +45,7 @@ pub mod secret;
 pub mod sections;
 pub mod secured;
 pub mod security;
+pub mod server_security;
 pub mod share;
 pub mod share_delta;
 pub mod storage_health;

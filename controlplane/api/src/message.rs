@@ -30,6 +30,7 @@ pub use crate::registration::{BrokerDisk, BrokerRegistration};
 use crate::replica_health::PartitionHealth;
 use crate::security::SecuritySummary;
 use crate::security::acl::Acl;
+use crate::server_security::ServerSecurity;
 use crate::share::{ShareOutcome, ShareSummary};
 use crate::storage_health::StorageHealth;
 use crate::stored_image::{ImageV1, ImageV2};
@@ -77,6 +78,7 @@ pub enum Response {
     Clock(Option<ClockBounds>),
     Clocks(ClockStatus),
     RoundTrips(Vec<RoundTrip>),
+    BrokerSecurity(Vec<(BrokerId, ServerSecurity)>),
     DiskChecked {
         /// The data directory is an older copy of the one that the broker last ran on.
         is_older: bool,
@@ -181,6 +183,7 @@ crate::formats! {
         115 Clock(Option<ClockBounds>),
         116 Clocks(ClockStatus),
         119 RoundTrips(Vec<RoundTrip>),
+        141 BrokerSecurity(Vec<(BrokerId, ServerSecurity)>),
         66 DiskChecked { is_older: bool },
         67 ReplicaHealth(Vec<PartitionHealth>),
         68 GroupPage(GroupPage),

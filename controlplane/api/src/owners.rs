@@ -1,8 +1,10 @@
 //! Tells the controllers which principal uses a group or a transactional id. Needs level 11.
 
 use rkyv::{Archive, Deserialize, Serialize};
+use std::net::IpAddr;
 
 const NAME_BYTES_MAX: usize = 256;
+const ADDRESS_PREFIX: &str = "Address:";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Subject<'a> {
@@ -69,6 +71,15 @@ impl Ownership {
         };
         OwnerReport::new(subject, &self.principal)
     }
+}
+
+/// What stands in for the principal of a client that has not logged in.
+pub fn address_principal(address: IpAddr) -> String {
+    format!("{ADDRESS_PREFIX}{}", address.to_canonical())
+}
+
+pub fn is_address(principal: &str) -> bool {
+    principal.starts_with(ADDRESS_PREFIX)
 }
 
 /// An owner's name, cut to a length that suits a report, a message or a label.

@@ -1,6 +1,11 @@
 //! The cluster's secret: what a process shows to be let in, and what it demands of those it talks to.
 //!
-//! One file, the same on every machine of the cluster.
+//! One file, the same on every machine of the cluster. During a rotation it has further secrets,
+//! each after a line break and the word `accept`. A process signs only with the first.
+
+mod reload;
+
+pub use reload::{Replacement, Revocation};
 
 use hmac::digest::CtOutput;
 use hmac::{Hmac, Mac};
@@ -11,12 +16,16 @@ use std::fmt;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// Shorter ones could be guessed. 32 random bytes, in hex or base64, are a good secret.
 const SECRET_BYTES_MIN: usize = 32;
 const SECRET_BYTES_MAX: usize = 4096;
+
+const SECRETS_MAX: usize = 4;
+const SEPARATOR: &[u8] = b"\naccept ";
 
 /// What [`Secret::sign`] makes.
 pub const PROOF_BYTES: usize = 32;
@@ -24,50 +33,60 @@ pub const PROOF_BYTES: usize = 32;
 type HmacSha256 = Hmac<Sha256>;
 pub(crate) type Proof = CtOutput<HmacSha256>;
 
-/// Cheap to clone, never printed.
+/// Cheap to clone, never printed. A reload changes all clones.
 #[derive(Clone, Default)]
 pub struct Secret {
-    /// `None` without a secret.
-    key: Option<Arc<[u8]>>,
+    state: watch::Sender<State>,
 }
+
+#[derive(Default)]
+struct State {
+    /// The first one signs. It is empty without a secret.
+    keys: Vec<Key>,
+    file: Option<PathBuf>,
+    /// Why the file's present content is not in use.
+    rejection: Option<String>,
+    /// How many reloads have removed a key.
+    revocations: u64,
+}
+
+#[derive(Clone, Default, PartialEq, Eq)]
+struct Key(Arc<[u8]>);
 
 impl Secret {
     pub fn none() -> Self {
-        Secret { key: None }
+        Secret::default()
     }
 
     /// The secret itself, as a file would hold it.
     pub fn of(key: &[u8]) -> Self {
-        Secret {
-            key: Some(key.into()),
-        }
+        Secret::with_keys(vec![Key(key.into())], None)
     }
 
     /// Reads the file; `None` gives a process without a secret. The error is one line that names the file.
     pub fn load(path: Option<&Path>) -> Result<Self, String> {
-        let Some(path) = path else {
-            return Ok(Secret::none());
+        let keys = path.map(read_keys).transpose()?.unwrap_or_default();
+        Ok(Secret::with_keys(keys, path.map(Path::to_owned)))
+    }
+
+    fn with_keys(keys: Vec<Key>, file: Option<PathBuf>) -> Self {
+        let state = State {
+            keys,
+            file,
+            ..State::default()
         };
-        let shown = path.display();
-        let failed = |error: io::Error| format!("cannot read the secret file {shown}: {error}");
-        let file = File::open(path).map_err(failed)?;
-        let mode = file.metadata().map_err(failed)?.permissions().mode();
-        check_private("secret file", path, mode)?;
-        let mut bytes = Vec::new();
-        file.take(SECRET_BYTES_MAX as u64 + 1)
-            .read_to_end(&mut bytes)
-            .map_err(failed)?;
-        let key = bytes.trim_ascii();
-        match key.len() {
-            SECRET_BYTES_MIN..=SECRET_BYTES_MAX => Ok(Secret::of(key)),
-            length => Err(format!(
-                "the secret file {shown} holds {length} bytes, but a secret needs {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX}; create one with `openssl rand -hex 32`"
-            )),
+        Secret {
+            state: watch::Sender::new(state),
         }
     }
 
     pub fn is_some(&self) -> bool {
-        self.key.is_some()
+        !self.state.borrow().keys.is_empty()
+    }
+
+    /// Short names of the secrets that reveal nothing of them. The first is the one that signs.
+    pub fn ids(&self) -> Vec<String> {
+        self.state.borrow().keys.iter().map(Key::id).collect()
     }
 
     /// Shows whoever checks it with [`Secret::accepts`] that its maker knows the secret and means these parts, each of known length.
@@ -78,13 +97,17 @@ impl Secret {
     /// Compares in a time that does not depend on where the two differ.
     pub fn accepts(&self, parts: &[&[u8]], proof: [u8; PROOF_BYTES]) -> bool {
         let proof = Proof::new(proof.into());
-        let is_of = |key: Vec<u8>| Secret::of(&key).prove(parts) == proof;
-        self.prove(parts) == proof || self.other_spelling().is_some_and(is_of)
+        self.accepted().iter().any(|it| it.prove(parts) == proof)
+    }
+
+    /// Whether a bearer token is one of the secrets. It takes as long as [`Secret::accepts`].
+    pub fn accepts_token(&self, token: &[u8]) -> bool {
+        self.is_some() && self.accepts(&[], Secret::of(token).sign(&[]))
     }
 
     /// Encrypts and authenticates. Each message needs a salt of its own, which selects the key.
     pub fn encrypt(&self, salt: &[u8], mut message: Vec<u8>) -> Vec<u8> {
-        let (key, nonce) = self.cipher(salt);
+        let (key, nonce) = self.signing_key().cipher(salt);
         (key.seal_in_place_append_tag(nonce, Aad::empty(), &mut message))
             .expect("the cipher takes messages of up to 256 GiB");
         message
@@ -92,17 +115,44 @@ impl Secret {
 
     /// `None` if the message was encrypted with another secret or salt, or was changed.
     pub fn decrypt(&self, salt: &[u8], encrypted: &[u8]) -> Option<Vec<u8>> {
-        let with = |secret: &Secret| {
-            let ((key, nonce), mut bytes) = (secret.cipher(salt), encrypted.to_vec());
+        self.accepted().iter().find_map(|key| {
+            let (key, nonce) = key.cipher(salt);
+            let mut bytes = encrypted.to_vec();
             let opened = key.open_in_place(nonce, Aad::empty(), &mut bytes);
             opened.ok().map(|message| message.to_vec())
-        };
-        with(self).or_else(|| with(&Secret::of(&self.other_spelling()?)))
+        })
+    }
+
+    /// Proves that whoever made this knows the secret and means these parts, in this order, each of known length.
+    pub(crate) fn prove(&self, parts: &[&[u8]]) -> Proof {
+        self.signing_key().prove(parts)
+    }
+
+    fn signing_key(&self) -> Key {
+        let state = self.state.borrow();
+        state.keys.first().cloned().unwrap_or_default()
+    }
+
+    fn accepted(&self) -> Vec<Key> {
+        let mut keys = self.state.borrow().keys.clone();
+        keys.extend(Vec::from_iter(keys.iter().filter_map(Key::other_spelling)));
+        if keys.is_empty() {
+            keys.push(Key::default());
+        }
+        keys
+    }
+}
+
+impl Key {
+    fn prove(&self, parts: &[&[u8]]) -> Proof {
+        let mut mac = HmacSha256::new_from_slice(&self.0).expect("HMAC takes a key of any length");
+        parts.iter().for_each(|part| mac.update(part));
+        mac.finalize()
     }
 
     /// Each key encrypts one message, so the nonce can be constant.
     fn cipher(&self, salt: &[u8]) -> (LessSafeKey, Nonce) {
-        let key = self.sign(&[b"millrace encryption key", salt]);
+        let key = self.prove(&[b"millrace encryption key", salt]).into_bytes();
         let key = UnboundKey::new(&CHACHA20_POLY1305, &key).expect("the key has 32 bytes");
         (LessSafeKey::new(key), Nonce::assume_unique_for_key([0; 12]))
     }
@@ -111,22 +161,62 @@ impl Secret {
     ///
     /// Released versions treat the mark as a part of the key and accept nothing else. So a process signs with its key as the file has
     /// it, which keeps rolling upgrades working, and accepts both spellings.
-    fn other_spelling(&self) -> Option<Vec<u8>> {
-        let key = self.key.as_deref()?;
-        let other = match key.strip_prefix(BOM) {
+    fn other_spelling(&self) -> Option<Key> {
+        let other = match self.0.strip_prefix(BOM) {
             Some(rest) => rest.trim_ascii().to_vec(),
-            None => [BOM, key].concat(),
+            None => [BOM, &self.0].concat(),
         };
-        (other.len() >= SECRET_BYTES_MIN).then_some(other)
+        (other.len() >= SECRET_BYTES_MIN).then(|| Key(other.into()))
     }
 
-    /// Proves that whoever made this knows the secret and means these parts, in this order, each of known length.
-    pub(crate) fn prove(&self, parts: &[&[u8]]) -> Proof {
-        let key = self.key.as_deref().unwrap_or_default();
-        let mut mac = HmacSha256::new_from_slice(key).expect("HMAC takes a key of any length");
-        parts.iter().for_each(|part| mac.update(part));
-        mac.finalize()
+    fn without_mark(&self) -> Key {
+        Key(self
+            .0
+            .strip_prefix(BOM)
+            .unwrap_or(&self.0)
+            .trim_ascii()
+            .into())
     }
+
+    fn id(&self) -> String {
+        let proof = self.without_mark().prove(&[b"millrace secret id"]);
+        let bytes: [u8; PROOF_BYTES] = proof.into_bytes().into();
+        format!(
+            "{:08x}",
+            u32::from_be_bytes(std::array::from_fn(|at| bytes[at]))
+        )
+    }
+}
+
+fn read_keys(path: &Path) -> Result<Vec<Key>, String> {
+    let shown = path.display();
+    let failed = |error: io::Error| format!("cannot read the secret file {shown}: {error}");
+    let file = File::open(path).map_err(failed)?;
+    let mode = file.metadata().map_err(failed)?.permissions().mode();
+    check_private("secret file", path, mode)?;
+    let mut bytes = Vec::new();
+    let bytes_max = SECRETS_MAX * (SECRET_BYTES_MAX + SEPARATOR.len() + 2);
+    (file.take(bytes_max as u64).read_to_end(&mut bytes)).map_err(failed)?;
+    let mut keys = Vec::new();
+    let mut rest = Some(&bytes[..]);
+    while let Some(text) = rest {
+        let end = text.windows(SEPARATOR.len()).position(|it| it == SEPARATOR);
+        rest = end.map(|end| &text[end + SEPARATOR.len()..]);
+        let key = text[..end.unwrap_or(text.len())].trim_ascii();
+        let length = key.len();
+        if !(SECRET_BYTES_MIN..=SECRET_BYTES_MAX).contains(&length) {
+            return Err(format!(
+                "the secret file {shown} holds {length} bytes, but a secret needs {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX}; create one with `openssl rand -hex 32`"
+            ));
+        }
+        keys.push(Key(key.into()));
+    }
+    if keys.len() > SECRETS_MAX {
+        return Err(format!(
+            "the secret file {shown} has more than {SECRETS_MAX} secrets"
+        ));
+    }
+    Ok(keys)
 }
 
 /// Checks the mode of a file with a secret. Its group may read and write it, because the `fsGroup` of Kubernetes sets those bits.
@@ -161,9 +251,10 @@ fn is_mounted_secret(path: &Path) -> bool {
 
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self.key {
-            Some(_) => "Secret(..)",
-            None => "no secret",
+        f.write_str(if self.is_some() {
+            "Secret(..)"
+        } else {
+            "no secret"
         })
     }
 }
@@ -173,7 +264,7 @@ mod tests {
     use super::*;
     use std::fs;
 
-    fn file(name: &str, text: &[u8], mode: u32) -> std::path::PathBuf {
+    pub(super) fn file(name: &str, text: &[u8], mode: u32) -> std::path::PathBuf {
         let path =
             std::env::temp_dir().join(format!("millrace-secret-{}-{name}", std::process::id()));
         fs::write(&path, text).unwrap();

@@ -4,10 +4,11 @@
 //! Everything that talks to a controller's port or serves it comes through [`connect`] and [`accept`], and sees only a
 //! [`Stream`] afterwards.
 
-use crate::handshake::{self, Client, HandshakeError, Party, Role, Server};
+use crate::handshake::{self, Client, HandshakeError, Party, Role, Server, TLS_HANDSHAKE};
 use crate::latency::Latency;
 use crate::resolver;
-use crate::secret::Secret;
+use crate::secret::{Replacement, Revocation, Secret};
+use crate::server_security::ServerSecurity;
 use crate::tls::{self, Tls, TlsFiles};
 use socket2::{SockRef, TcpKeepalive};
 use std::fmt::Display;
@@ -42,6 +43,8 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 pub struct Credentials {
     pub(crate) secret: Secret,
     tls: Option<Tls>,
+    /// Peers without TLS are accepted, and connected to.
+    is_tls_optional: bool,
     replication: SecretSource,
     refusals: Arc<Refusals>,
 }
@@ -80,8 +83,44 @@ impl Credentials {
         Credentials {
             secret,
             tls,
+            is_tls_optional: false,
             replication,
             refusals: Arc::default(),
+        }
+    }
+
+    /// For the time in which a cluster turns mutual TLS on or off. The error is one line.
+    pub fn with_optional_tls(mut self, is_optional: bool) -> Result<Self, String> {
+        if is_optional && !(self.secret.is_some() && self.tls.is_some()) {
+            let text =
+                "--tls-optional needs --tls-cert, and --secret-file for the peers without TLS";
+            return Err(text.to_owned());
+        }
+        self.is_tls_optional = is_optional;
+        Ok(self)
+    }
+
+    /// For a server, once.
+    pub fn reload_secret_in_background(&self) -> io::Result<()> {
+        self.secret.reload_in_background(Replacement::InSteps)
+    }
+
+    /// As [`Secret::watch_revocation`].
+    pub fn watch_revocation(&self) -> Revocation {
+        self.secret.watch_revocation()
+    }
+
+    pub fn tls(&self) -> Option<&Tls> {
+        self.tls.as_ref()
+    }
+
+    pub fn describe(&self) -> ServerSecurity {
+        ServerSecurity {
+            secret_ids: self.secret.ids(),
+            secret_rejection: self.secret.rejection(),
+            has_tls: self.tls.is_some(),
+            is_tls_optional: self.is_tls_optional,
+            only_audits: false,
         }
     }
 
@@ -123,23 +162,34 @@ impl Credentials {
             .map_or(Ok(()), |tls| tls.check_serves(address))
     }
 
-    async fn open(&self, tcp: TcpStream, address: &str) -> Result<Stream, HandshakeError> {
+    async fn open(&self, tcp: TcpStream, address: &str) -> Result<Transport, HandshakeError> {
         let Some(tls) = &self.tls else {
-            return Ok(Stream::Plain(tcp));
+            return Ok(Transport::Plain(tcp));
         };
         let name = tls::server_name(address)?;
         let connector = TlsConnector::from(tls.configs().await.client);
-        let stream = connector.connect(name, tcp).await?;
-        Ok(Stream::Tls(Box::new(stream.into())))
+        match connector.connect(name, tcp).await {
+            Err(error) if self.is_tls_optional && tls::is_declined(&error) => {
+                let tcp = resolver::connect(address).await?;
+                set_options(&tcp)?;
+                Ok(Transport::Plain(tcp))
+            }
+            stream => Ok(Transport::Tls(Box::new(stream?.into()))),
+        }
     }
 
-    async fn take(&self, tcp: TcpStream) -> Result<Stream, HandshakeError> {
+    async fn take(&self, tcp: TcpStream) -> Result<Transport, HandshakeError> {
         let Some(tls) = &self.tls else {
-            return Ok(Stream::Plain(tcp));
+            return Ok(Transport::Plain(tcp));
         };
+        let mut first = [0];
+        if self.is_tls_optional && tcp.peek(&mut first).await? == 1 && first[0] != TLS_HANDSHAKE[0]
+        {
+            return Ok(Transport::Plain(tcp));
+        }
         let acceptor = TlsAcceptor::from(tls.configs().await.server);
         match acceptor.accept(tcp).into_fallible().await {
-            Ok(stream) => Ok(Stream::Tls(Box::new(stream.into()))),
+            Ok(stream) => Ok(Transport::Tls(Box::new(stream.into()))),
             Err((error, mut tcp)) => {
                 part(&mut tcp).await;
                 Err(error.into())
@@ -195,7 +245,7 @@ pub(crate) async fn connect_measured(
         if !party.credentials.admits(peer.ip()) {
             return Err(HandshakeError::Unprotected(peer));
         }
-        let mut stream = party.credentials.open(tcp, address).await?;
+        let mut stream = Stream::new(party.credentials.open(tcp, address).await?, party);
         let server = handshake::offer(&mut stream, party, role, wanted).await?;
         Ok((stream, server))
     };
@@ -216,7 +266,7 @@ pub async fn accept(tcp: TcpStream, party: &Party) -> Result<(Stream, Client), H
     if !party.credentials.admits(peer.ip()) {
         return Err(HandshakeError::Unprotected(peer));
     }
-    let mut stream = party.credentials.take(tcp).await?;
+    let mut stream = Stream::new(party.credentials.take(tcp).await?, party);
     let accepted = handshake::accept(&mut stream, party).await;
     if matches!(accepted, Err(HandshakeError::SpeaksTls)) {
         part(&mut stream).await;
@@ -254,7 +304,12 @@ impl Refusals {
 }
 
 /// Bytes to and from a process that has proved who it is. What was written is on its way once it was flushed.
-pub enum Stream {
+pub struct Stream {
+    transport: Transport,
+    revocation: Revocation,
+}
+
+enum Transport {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
 }
@@ -263,9 +318,25 @@ pub type Reader = ReadHalf<Stream>;
 pub type Writer = WriteHalf<Stream>;
 
 impl Stream {
+    fn new(transport: Transport, party: &Party) -> Stream {
+        Stream {
+            transport,
+            revocation: party.credentials.watch_revocation(),
+        }
+    }
+
+    /// The peer may have only the secret that was removed, whichever side has connected.
+    fn admitted(&mut self) -> io::Result<&mut Transport> {
+        if self.revocation.has_happened() {
+            let text = "a cluster secret was removed, so the peer must authenticate again";
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, text));
+        }
+        Ok(&mut self.transport)
+    }
+
     /// The subject of the other side's certificate.
     pub fn peer_subject(&self) -> Option<String> {
-        let Stream::Tls(stream) = self else {
+        let Transport::Tls(stream) = &self.transport else {
             return None;
         };
         let certificate = stream.get_ref().1.peer_certificates()?.first()?;
@@ -276,9 +347,9 @@ impl Stream {
     /// Makes the connection fail once sent data has gone unacknowledged for this long. That also
     /// happens if the other side stops reading, so it suits only small messages.
     pub fn limit_unacknowledged_time(&self, time: Duration) -> io::Result<()> {
-        let tcp = match self {
-            Stream::Plain(tcp) => tcp,
-            Stream::Tls(stream) => stream.get_ref().0,
+        let tcp = match &self.transport {
+            Transport::Plain(tcp) => tcp,
+            Transport::Tls(stream) => stream.get_ref().0,
         };
         SockRef::from(tcp).set_tcp_user_timeout(Some(time))
     }
@@ -295,9 +366,9 @@ impl AsyncRead for Stream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Stream::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
-            Stream::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
+        match self.get_mut().admitted()? {
+            Transport::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
+            Transport::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
         }
     }
 }
@@ -308,23 +379,23 @@ impl AsyncWrite for Stream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        match self.get_mut() {
-            Stream::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
-            Stream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
+        match self.get_mut().admitted()? {
+            Transport::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
+            Transport::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
         }
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Stream::Plain(stream) => Pin::new(stream).poll_flush(context),
-            Stream::Tls(stream) => Pin::new(stream).poll_flush(context),
+        match self.get_mut().admitted()? {
+            Transport::Plain(stream) => Pin::new(stream).poll_flush(context),
+            Transport::Tls(stream) => Pin::new(stream).poll_flush(context),
         }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match self.get_mut() {
-            Stream::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            Stream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
+        match &mut self.get_mut().transport {
+            Transport::Plain(stream) => Pin::new(stream).poll_shutdown(context),
+            Transport::Tls(stream) => Pin::new(stream).poll_shutdown(context),
         }
     }
 }

@@ -107,6 +107,7 @@ pub(crate) struct Configs {
     pub(crate) server: Arc<ServerConfig>,
     /// For connections to brokers.
     broker_client: Arc<ClientConfig>,
+    anonymous_server: Arc<ServerConfig>,
 }
 
 type Stamps = [pem::Stamp; 3];
@@ -154,6 +155,11 @@ impl Tls {
             let _ = timeout(LOOK_TIME_MAX, looking).await;
         }
         self.current().configs.clone()
+    }
+
+    /// For the metrics port, whose clients need no certificate. It does not check the files.
+    pub fn anonymous_server(&self) -> Arc<ServerConfig> {
+        self.current().configs.anonymous_server.clone()
     }
 
     /// Starts a thread that reloads changed files for as long as this is in use. A [`KeyExchange`] runs on a thread that must not wait
@@ -267,6 +273,11 @@ impl Material {
             .with_cert_resolver(identity.clone());
         server.send_tls13_tickets = 0;
         server.session_storage = Arc::new(NoServerSessionStorage {});
+        let anonymous_server = ServerConfig::builder_with_provider(provider.clone())
+            .with_protocol_versions(&[&TLS13])
+            .map_err(unusable)?
+            .with_no_client_auth()
+            .with_cert_resolver(identity.clone());
         let mut client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .map_err(unusable)?
@@ -281,6 +292,7 @@ impl Material {
         let verifier = Arc::new(BrokerVerifier(verifier));
         broker_client.dangerous().set_certificate_verifier(verifier);
         Ok(Configs {
+            anonymous_server: Arc::new(anonymous_server),
             broker_client: Arc::new(broker_client),
             client: Arc::new(client),
             server: Arc::new(server),
@@ -333,6 +345,12 @@ pub(crate) fn server_name(address: &str) -> io::Result<ServerName<'static>> {
 /// Why a TLS connection came to nothing, seen from this side, as far as it was for a reason of TLS.
 pub(crate) fn reason(error: &io::Error) -> Option<String> {
     error.get_ref()?.downcast_ref::<Error>().map(describe)
+}
+
+/// Whether the server has responded as a controller without TLS does.
+pub(crate) fn is_declined(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|it| it.downcast_ref());
+    cause == Some(&Error::AlertReceived(AlertDescription::ProtocolVersion))
 }
 
 /// One line about a failed handshake, in which "it" is the peer.

@@ -18,7 +18,7 @@ use crate::offsets::{OffsetsState, REFUSED_PARTITIONS};
 use control_api::groups::{GroupAction, GroupChange};
 use control_api::level::Level;
 use control_api::message::ControlError;
-use control_api::owners::{OwnerReport, Ownership, Subject};
+use control_api::owners::{OwnerReport, Ownership, Subject, is_address};
 use control_api::transactions::record::{TransactionAction, TransactionChange};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -65,7 +65,10 @@ impl<'a> Admission<'a> {
     pub(crate) fn note(&mut self, report: OwnerReport<'_>) {
         self.reported.insert(report);
         // The first owner stays, or any client that may read a group could take it over.
-        if self.state.has(report.subject) && self.state.principal_of(report.subject).is_none() {
+        // An address gives way to a principal.
+        let stored = self.state.principal_of(report.subject);
+        let is_free = stored.is_none_or(|it| is_address(it) && !is_address(report.principal));
+        if self.state.has(report.subject) && is_free {
             self.store(report);
         }
     }
@@ -82,7 +85,7 @@ impl<'a> Admission<'a> {
         let principal = stored.map(Arc::from).or_else(|| self.reported.get(subject));
         let added = growth.lasting + growth.transient;
         if !self.budget.is_ample(&(self.total + added)) {
-            let owner = (principal.as_deref()).map_or(Owner::Itself(subject), Owner::Principal);
+            let owner = self.state.owner(subject, principal.as_deref());
             let owned = self.owned.entry((owner.kind(), owner.name().to_owned()));
             let owned = owned.or_insert_with(|| self.state.usage_of(owner));
             if let Some(limit) = self.budget.exceeded_by(self.total, *owned, growth) {

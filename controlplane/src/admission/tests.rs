@@ -445,3 +445,22 @@ fn a_share_group_expires_only_by_the_command_of_an_earlier_release() {
     assert_eq!(expire(&mut leader, 1_500), 3);
     assert!(leader.state.knows("reset") && !leader.state.knows("abandoned"));
 }
+
+#[test]
+fn an_address_that_floods_small_groups_leaves_room_for_others_and_for_its_own_old_groups() {
+    let mut leader = Leader::new(Level::OWNERS);
+    let mut start = |name: &str, principal: &str| {
+        leader.report(Subject::Group(name), principal);
+        leader.group(name, commit(30, 0))
+    };
+    let refused = (0..BUDGET_BYTES).find(|it| !start(&format!("flood-{it}"), "Address:192.0.2.1"));
+    assert!(refused.is_some());
+    assert!(start("newcomer", "Address:192.0.2.2"));
+    assert!(leader.group("flood-0", commit(60, 0)));
+    assert_eq!(leader.largest(), ("Address:192.0.2.1".to_owned(), true));
+
+    leader.report(Subject::Group("newcomer"), "User:billing");
+    leader.report(Subject::Group("newcomer"), "Address:192.0.2.2");
+    let owner = leader.state.principal_of(Subject::Group("newcomer"));
+    assert_eq!(owner, Some("User:billing"));
+}

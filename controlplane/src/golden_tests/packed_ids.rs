@@ -56,6 +56,7 @@ pub(super) fn inspections() -> Vec<Inspection> {
         Inspection::Owners,
         Inspection::LogLevels(log_levels()),
         Inspection::Store,
+        Inspection::Security,
     ]
 }
 
@@ -93,5 +94,6 @@ pub(super) fn inspected() -> Vec<Inspected> {
         Inspected::Owners(vec![owner]),
         Inspected::LogLevels(log_levels()),
         Inspected::Store(store),
+        Inspected::Security(super::safe_defaults::security()),
     ]
 }

@@ -6,8 +6,19 @@ use control_api::clock::{ClockStatus, Server};
 use control_api::image::MetadataEvent;
 use control_api::latency::RoundTrip;
 use control_api::message::{Request, Response};
+use control_api::server_security::ServerSecurity;
 
 pub(super) const STATE: &str = "state-MetaState-SafeDefaults.6";
+
+pub(super) fn security() -> ServerSecurity {
+    ServerSecurity {
+        secret_ids: vec!["0badcafe".to_owned()],
+        secret_rejection: Some("reason".to_owned()),
+        has_tls: true,
+        is_tls_optional: false,
+        only_audits: true,
+    }
+}
 
 pub(super) fn requests() -> Vec<Request> {
     vec![
@@ -19,6 +30,11 @@ pub(super) fn requests() -> Vec<Request> {
         },
         Request::DescribeClocks,
         Request::DescribeRoundTrips,
+        Request::ReportSecurity {
+            broker: BROKER,
+            security: security(),
+        },
+        Request::DescribeBrokerSecurity,
     ]
 }
 
@@ -35,6 +51,7 @@ pub(super) fn responses() -> Vec<Response> {
         Response::Clock(Some(CLOCK)),
         Response::Clocks(status),
         Response::RoundTrips(vec![round_trip]),
+        Response::BrokerSecurity(vec![(BROKER, security())]),
     ]
 }
 

@@ -225,6 +225,7 @@ pub(super) fn requests() -> Vec<Request> {
             partition: 2,
             log_start: 7,
             offset: 42,
+            expiring_end: 0,
         }]),
     ]
 }

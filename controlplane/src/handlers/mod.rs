@@ -4,6 +4,7 @@
 
 mod admission;
 mod balancing;
+mod broker_security;
 mod brokers;
 mod clocks;
 mod cluster;
@@ -39,12 +40,17 @@ use crate::offsets::pinned_export::PinnedExport;
 use crate::sessions::Sessions;
 use control_api::calls::{QuorumProgress, Reply};
 use control_api::frame::{META_GROUP, OFFSETS_GROUP};
+use control_api::ids::BrokerId;
 use control_api::level::Levels;
 use control_api::message::{ControlError, QuorumChange, QuorumStatus, RaftGroupStatus, Response};
 use control_api::quorum_backup::RestoreStep;
+use control_api::server_security::ServerSecurity;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+
+/// Each with the time of its arrival.
+type SecurityReports = BTreeMap<BrokerId, (Duration, ServerSecurity)>;
 
 /// Serves every call: pass it to [`control_api::calls::Request::dispatch`].
 pub struct Handlers<B>(pub B);
@@ -164,6 +170,7 @@ pub struct HandlerState {
     reuse_waits: Mutex<reuse_waits::ReuseWaits>,
     monitor: Mutex<Monitor>,
     failures: Mutex<reports::Failures>,
+    broker_security: Mutex<SecurityReports>,
     mirror_reports: Mutex<reports::MirrorReports>,
     pinned_export: Mutex<Option<PinnedExport>>,
     pinned_state: Mutex<Option<PinnedState>>,
@@ -183,6 +190,7 @@ impl HandlerState {
             reuse_waits: Mutex::default(),
             monitor: Mutex::default(),
             failures: Mutex::default(),
+            broker_security: Mutex::default(),
             mirror_reports: Mutex::default(),
             pinned_export: Mutex::default(),
             pinned_state: Mutex::default(),

@@ -35,7 +35,7 @@ impl<B: Backend> Handler<ListChangedOffsets> for Handlers<B> {
 impl<B: Backend> Handler<ReportLogEnds> for Handlers<B> {
     async fn handle(&self, call: ReportLogEnds) -> Outcome<ReportLogEnds> {
         self.0.require_leader(RaftGroup::Offsets)?;
-        self.0.state().log_ends.hear(&call.0);
+        self.0.state().log_ends.hear(&call.0, self.0.now());
         Ok(())
     }
 }

@@ -28,12 +28,16 @@ pub(super) fn by_topic<'a>(
 ) -> Vec<TopicLag<'a>> {
     let mut topics = Vec::new();
     for (key, offset) in group.offsets() {
-        let lag = ends.get(&key).map(|log| lag_of(offset, log.clone()));
+        let lag = ends
+            .get(&key)
+            .map(|log| lag_of(offset, log.offsets.clone()));
         add(&mut topics, image, key, offset, lag);
     }
     for share in group.shares() {
         let lag_in = |log: &Range<i64>| Some(share.lag(log.end)?.min(log.end - log.start));
-        let lag = ends.get(&share.partition).and_then(lag_in);
+        let lag = ends
+            .get(&share.partition)
+            .and_then(|it| lag_in(&it.offsets));
         add(&mut topics, image, share.partition, share.start, lag);
     }
     topics

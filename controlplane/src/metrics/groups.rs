@@ -4,6 +4,7 @@
 //! limit again. A group has all its series of a metric or none, so a sum by group is never too low.
 
 use super::budget::{Budget, Omitted, weight};
+use super::group_ages::{AgeSeries, ScrapeTime};
 use super::group_lag::{self, TopicLag};
 use crate::lags::KnownEnds;
 use crate::offsets::view::GroupView;
@@ -59,7 +60,9 @@ pub(crate) fn render(
     ends: &KnownEnds,
     first: impl Fn(Bound<&str>) -> Option<GroupView>,
     series_max: usize,
+    time: ScrapeTime,
 ) -> Omitted {
+    let mut ages = AgeSeries::default();
     let mut groups: Vec<Totals> = Vec::new();
     while let Some(view) = first(
         groups
@@ -91,6 +94,9 @@ pub(crate) fn render(
             };
             topics = group_lag::by_topic(&view, image, ends);
             group = Totals::of(&view, &topics);
+            if group.topics.weight <= topic_budget.0 {
+                ages.add(&group.label("consumergroup"), &view, &topics, ends, time);
+            }
         }
         match group_budget.take(group.own.weight) {
             true => series.add_totals(&group),
@@ -106,6 +112,7 @@ pub(crate) fn render(
         }
     }
     series.write(page);
+    ages.write(page);
     omitted
 }
 
@@ -252,6 +259,7 @@ mod tests {
     use control_api::level::Level;
     use control_api::message::CommittedOffset;
     use std::collections::BTreeMap;
+    use std::time::Duration;
 
     const TOPIC: TopicId = TopicId([1; 16]);
 
@@ -280,6 +288,10 @@ mod tests {
             &ends.known(image),
             |from| GroupView::first(offsets, from),
             series_max,
+            ScrapeTime {
+                uptime: Duration::from_secs(100),
+                wall_clock_ms: 0,
+            },
         )
     }
 
@@ -300,12 +312,16 @@ mod tests {
             groups.into_iter().map(|(name, at)| (name, committed(at))),
         );
         let ends = LogEnds::default();
-        ends.hear(&[LogEnd {
-            topic: TOPIC,
-            partition: 0,
-            log_start: 0,
-            offset: 9,
-        }]);
+        ends.hear(
+            &[LogEnd {
+                topic: TOPIC,
+                partition: 0,
+                log_start: 0,
+                offset: 9,
+                expiring_end: 0,
+            }],
+            Duration::ZERO,
+        );
         let mut text = String::new();
         let omitted = page(&mut text, &image(), &ends, &offsets, 2);
         assert_eq!(
@@ -373,9 +389,10 @@ mod tests {
             partition,
             log_start: 0,
             offset,
+            expiring_end: 6,
         };
         // What was committed may be ahead of what was heard.
-        ends.hear(&[end(0, 9), end(1, 6), end(3, 9)]);
+        ends.hear(&[end(0, 9), end(1, 6), end(3, 9)], Duration::from_secs(40));
         let mut text = String::new();
         page(&mut text, &image, &ends, &offsets, 10);
         let expected = r#"# TYPE kafka_consumergroup_current_offset gauge
@@ -391,14 +408,23 @@ kafka_consumergroup_lag{consumergroup="a\"b",partition="1",topic="t"} 0
 kafka_consumergroup_lag_sum{consumergroup="a\"b",topic="t"} 4
 # TYPE millrace_consumer_group_total_lag gauge
 millrace_consumer_group_total_lag{consumergroup="a\"b"} 4
+# TYPE millrace_group_lag_seconds gauge
+millrace_group_lag_seconds{consumergroup="a\"b",topic="t"} 60
+# TYPE millrace_group_oldest_unread_offset gauge
+millrace_group_oldest_unread_offset{consumergroup="a\"b",topic="t"} 5
+# TYPE millrace_group_expiring_records gauge
+millrace_group_expiring_records{consumergroup="a\"b",topic="t"} 1
 "#;
         let without_help = text.lines().filter(|line| !line.starts_with("# HELP"));
         assert!(without_help.eq(expected.lines()), "{text}");
 
-        ends.hear(&[LogEnd {
-            log_start: 8,
-            ..end(0, 9)
-        }]);
+        ends.hear(
+            &[LogEnd {
+                log_start: 8,
+                ..end(0, 9)
+            }],
+            Duration::from_secs(45),
+        );
         text.clear();
         page(&mut text, &image, &ends, &offsets, 10);
         let after_deletion = r#"kafka_consumergroup_lag_sum{consumergroup="a\"b",topic="t"} 1"#;

@@ -106,7 +106,7 @@ pub(crate) fn render(
     }
     if offsets == OffsetSource::Controller {
         let logs = || all().filter_map(|(at, _, log)| Some((at, (*log)?)));
-        CURRENT_OFFSET.write(page, logs().map(|(at, log)| (at, log.end)));
-        OLDEST_OFFSET.write(page, logs().map(|(at, log)| (at, log.start)));
+        CURRENT_OFFSET.write(page, logs().map(|(at, log)| (at, log.offsets.end)));
+        OLDEST_OFFSET.write(page, logs().map(|(at, log)| (at, log.offsets.start)));
     }
 }

@@ -6,10 +6,13 @@ use super::staged::name_bytes;
 use super::transaction_store::{active_name_bytes, idle_bytes};
 use super::usage::Usage;
 use super::{ConsumerGroup, OffsetsState};
-use control_api::owners::{OwnerReport, Subject, shortened};
+use control_api::owners::{OwnerReport, Subject, is_address, shortened};
 use control_api::transactions::record::TransactionRecord;
 use std::collections::BTreeSet;
 use std::ops::Bound::Included;
+
+/// Unrelated applications may share an address, so it counts as an owner only with this many groups.
+const ADDRESS_GROUPS_MIN: usize = 64;
 
 /// Who state is charged to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,6 +79,18 @@ impl OffsetsState {
         self.accounts.owner_of(subject).map(|owner| &**owner)
     }
 
+    /// Whose share limits a change of the subject. An address limits only new groups.
+    pub(crate) fn owner<'a>(&self, subject: Subject<'a>, principal: Option<&'a str>) -> Owner<'a> {
+        let is_charged = |it: &&str| !is_address(it) || !self.has(subject) && self.is_owner(it);
+        principal
+            .filter(is_charged)
+            .map_or(Owner::Itself(subject), Owner::Principal)
+    }
+
+    fn is_owner(&self, principal: &str) -> bool {
+        !is_address(principal) || self.accounts.usage_of(principal).groups >= ADDRESS_GROUPS_MIN
+    }
+
     /// For a group that is its own owner, this visits its offsets and members.
     pub(crate) fn usage_of(&self, owner: Owner<'_>) -> Usage {
         match owner {
@@ -91,14 +106,15 @@ impl OffsetsState {
         }
     }
 
-    /// Visits the whole state.
+    /// Visits the whole state. The groups of an address also appear on their own.
     pub(crate) fn owners(&self) -> impl Iterator<Item = (Owner<'_>, Usage)> {
         let groups = self.groups.keys().map(|name| Subject::Group(name));
         let ids = self.transactions.records.keys();
         let subjects = groups.chain(ids.map(|id| Subject::TransactionalId(id)));
-        let unowned = subjects.filter(|subject| self.principal_of(*subject).is_none());
+        let unowned = subjects.filter(|subject| self.principal_of(*subject).is_none_or(is_address));
         let unowned = unowned.map(Owner::Itself);
         let principals = (self.accounts.principals()).chain(self.transactions.packed.owners());
+        let principals = principals.filter(|(name, _)| self.is_owner(name));
         let principals = BTreeSet::from_iter(principals.map(|(name, _)| Owner::Principal(name)));
         (principals.into_iter().chain(unowned)).map(|owner| (owner, self.usage_of(owner)))
     }

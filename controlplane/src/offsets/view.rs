@@ -38,6 +38,17 @@ impl GroupView {
         self.group.completed.as_ref().map(|it| it.members.len())
     }
 
+    /// The time of its last commit, or of the last change of its members.
+    pub(crate) fn used_ms(&self) -> Option<i64> {
+        let commits = self.group.offsets.values().map(|it| it.timestamp_ms);
+        let members = self
+            .group
+            .completed
+            .as_ref()
+            .map(|it| it.members.timestamp_ms());
+        commits.chain(members).max()
+    }
+
     /// In topic and partition order.
     pub(crate) fn offsets(&self) -> impl Iterator<Item = (PartitionId, i64)> {
         self.group.offsets.iter().map(|(key, it)| (*key, it.offset))

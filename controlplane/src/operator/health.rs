@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 const GROUPS: [&str; 2] = ["meta", "offsets"];
 /// Brokers and partitions that one problem names; the rest is counted.
 const NAMED_MAX: usize = 5;
+/// No log has this many.
+const LAG_ENTRIES_MAX: u64 = 1 << 32;
 
 /// One line each for whatever needs an operator; none when all is well.
 pub(super) fn problems(answers: &Answers) -> Vec<String> {
@@ -153,6 +155,10 @@ fn behind(nodes: &[&NodeStatus], group: &str) -> impl Iterator<Item = String> {
     lags.iter()
         .filter(|(_, entries)| *entries > 0)
         .map(move |(node, entries)| {
+            // A restore skips indexes, so their difference counts no entries.
+            if *entries > LAG_ENTRIES_MAX {
+                return format!("behind: controller {node} lacks the state of Raft group {group}");
+            }
             format!("behind: controller {node} lags by {entries} entries in Raft group {group}")
         })
         .collect::<Vec<_>>()

@@ -1,6 +1,7 @@
 //! `status`: collects what the controllers know about the cluster, and prints the verdict first.
 
 use super::answers::{Answer, Answers, Form};
+use super::credentials::ServerCredentials;
 use super::polling::{required_newest, settled};
 use super::table::Table;
 use super::tiering::StoreSummary;
@@ -29,6 +30,7 @@ pub struct ClusterStatus {
     store: Option<StoreSummary>,
     clocks: ClockStatus,
     round_trips: Vec<RoundTrip>,
+    credentials: ServerCredentials,
     responding: usize,
     /// The addresses of the controllers.
     asked: Vec<String>,
@@ -54,6 +56,7 @@ impl ClusterStatus {
             disks,
             clocks,
             round_trips,
+            credentials,
         ) = tokio::join!(
             partition_health::find(client, image),
             storage_health::find(client, image),
@@ -64,7 +67,8 @@ impl ClusterStatus {
             mirror_status::find(client),
             disks::find(client, &answers),
             clocks::read(client, image),
-            round_trips::read(client, image)
+            round_trips::read(client, image),
+            ServerCredentials::read(client, &answers, image)
         );
         let is_problem = |line: &String| line.starts_with("silent:");
         let (silent, reported): (Vec<_>, Vec<_>) = reported.into_iter().partition(is_problem);
@@ -90,6 +94,7 @@ impl ClusterStatus {
             storage.warnings,
             clocks::warnings(&clocks),
             round_trips::warnings(&round_trips),
+            credentials.warnings(),
             Vec::from_iter(configs::batch_limit_warning(image)),
             match &transactions {
                 Ok(transactions) => transactions::warnings(transactions, image),
@@ -108,6 +113,7 @@ impl ClusterStatus {
             store: StoreSummary::read(client, &answers).await,
             clocks,
             round_trips,
+            credentials,
             ..ClusterStatus::of_quorum(health, &answers, newest)
         })
     }
@@ -138,9 +144,14 @@ impl ClusterStatus {
             store: None,
             clocks: ClockStatus::default(),
             round_trips: Vec::new(),
+            credentials: ServerCredentials::default(),
             responding: answers.iter().filter(|(_, it)| it.is_ok()).count(),
             asked: Vec::from_iter(answers.iter().map(|(address, _)| address.clone())),
         }
+    }
+
+    pub fn health(&self) -> &Health {
+        &self.health
     }
 
     pub fn into_health(self) -> Health {
@@ -196,6 +207,7 @@ impl ClusterStatus {
             "object_store": self.store.as_ref().map(StoreSummary::json),
             "clocks": clocks::json(&self.clocks),
             "round_trips": round_trips::json(&self.round_trips),
+            "credentials": self.credentials.json(),
             "listeners": self.listeners(),
             "users": security.map(|it| it.users.len()),
             "acls": security.map(|it| it.acl_count),
@@ -240,6 +252,7 @@ impl ClusterStatus {
                 it.quota_entity_count
             )
         }));
+        text += &self.credentials.text();
         for (id, listeners) in self.listeners() {
             text += &format!("broker {id} listeners: {}\n", listeners.join(","));
         }

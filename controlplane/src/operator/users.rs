@@ -25,6 +25,23 @@ pub async fn list_users(client: &ControlClient, form: Form) -> anyhow::Result<An
     Ok(print(&table, form))
 }
 
+/// It leaves a cluster that has users as it is.
+pub async fn create_first_user(
+    client: &ControlClient,
+    name: &str,
+    password: &[u8],
+) -> anyhow::Result<()> {
+    if !users(client)
+        .await
+        .context("cannot list the users")?
+        .is_empty()
+    {
+        return Ok(());
+    }
+    let iterations = control_api::security::scram::ITERATIONS_MIN;
+    create_user(client, name, password, &ScramMechanism::VALUES, iterations).await
+}
+
 /// Also replaces the password of an existing user. Its credentials for other mechanisms are deleted, so the old password stops working.
 pub async fn create_user(
     client: &ControlClient,

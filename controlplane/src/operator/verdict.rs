@@ -4,6 +4,16 @@
 use process_support::printable::Printable;
 
 const MANUAL: &str = "docs/troubleshooting.md";
+/// These warnings stay until an operator acts, and are no reason to put off a restart.
+const LASTING_WARNINGS: [&str; 7] = [
+    "audit mode",
+    "backup paused",
+    "limit",
+    "lost copies",
+    "optional TLS",
+    "slow link",
+    "two secrets",
+];
 
 /// How well a partition is replicated, from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -50,6 +60,13 @@ pub struct Health {
 impl Health {
     pub fn is_well(&self) -> bool {
         self.problems.is_empty()
+    }
+
+    /// The findings that `status --wait` waits out.
+    pub fn awaited(&self) -> Vec<String> {
+        let is_lasting = |it: &&String| LASTING_WARNINGS.iter().any(|kind| it.starts_with(kind));
+        let warnings = self.warnings.iter().filter(|it| !is_lasting(it));
+        self.problems.iter().chain(warnings).cloned().collect()
     }
 
     pub fn verdict(&self) -> &'static str {

@@ -72,6 +72,16 @@ pub struct Settings {
     /// PEM file with the CA that signed the certificates of the cluster
     #[arg(long, global = true, env = "MILLRACE_TLS_CA", value_name = "FILE", value_parser = parse::path())]
     pub tls_ca: Option<PathBuf>,
+    /// Also connect to controllers that have no TLS, while you turn mutual TLS on or off
+    #[arg(
+        long,
+        global = true,
+        env = "MILLRACE_TLS_OPTIONAL",
+        value_name = "BOOL"
+    )]
+    #[arg(action = clap::ArgAction::Set, default_value = "false")]
+    #[arg(value_parser = clap::builder::BoolishValueParser::new())]
+    pub tls_optional: bool,
     /// Number of shards. A shard is a thread that owns a part of the partitions [default: one per core, within the CPU quota and the memory]
     #[arg(long, global = true, env = "MILLRACE_SHARDS", value_name = "N")]
     #[arg(value_parser = parse::number(1..=SHARDS_MAX))]
@@ -268,6 +278,7 @@ impl Settings {
         let [cert, key, ca] = [&self.tls_cert, &self.tls_key, &self.tls_ca].map(Option::clone);
         let tls = TlsFiles::of(cert, key, ca)?;
         let credentials = Credentials::load(self.secret_file.as_deref(), tls)?;
+        let credentials = credentials.with_optional_tls(self.tls_optional)?;
         credentials.check_addresses(controllers.iter().map(String::as_str))?;
         Ok(credentials)
     }

@@ -190,11 +190,13 @@ pub fn run_with(mut config: BrokerConfig, uploads: &UploadOptions) -> anyhow::Re
     let started = start_shards(&config, uploads, &places, shards, &metrics);
     // Nobody has appended anything yet.
     let threads = started.inspect_err(|_| tails.iter().for_each(KeptTails::remove))?;
+    (config.credentials.reload_secret_in_background()).context("cannot start a thread")?;
     memory_watch::start(&config.sizing, metrics.resources.memory_pressure.clone())?;
     tracing::info!(id = config.id, build = BUILD, listen = %config.security.registered().bind, listeners = config.security.described.get("listeners"), shards = config.sizing.shards, pinned = config.pins, memory_mib = config.sizing.memory.mib, tail_mib = config.sizing.tail_bytes >> 20, "broker started");
     let serve = async {
         let door = TokioDoor::open(controllers);
         door.report_strays(strays);
+        door.report_security(BrokerId(config.id), config.security.only_audits());
         Link::run(door, link).await
     };
     let ended = tokio::task::LocalSet::new().block_on(&runtime, serve);

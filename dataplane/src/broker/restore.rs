@@ -177,7 +177,15 @@ impl Snapshot {
             start_ms: first.end_ms,
             end_ms: catalog.cut_end_ms,
         })?;
-        let mut snapshot = Snapshot::new(read_point(point).await?, secret, last_sequence)?;
+        let mut parts = read_point(point).await?;
+        // After a rotation of the secret, only the newer snapshots' users can be read.
+        if let Some(secret) = secret
+            && parts.stored.decrypt_users(secret).is_err()
+        {
+            newest.stored.decrypt_users(secret)?;
+            parts.stored.adopt_users(&newest.stored);
+        }
+        let mut snapshot = Snapshot::new(parts, secret, last_sequence)?;
         snapshot.is_chosen = true;
         snapshot.erased_topics = drop_erased(&mut snapshot.image, &newest.stored.image);
         let check = ObjectCheck::new(store);

@@ -172,6 +172,7 @@ impl SecuritySettings {
             authorizer,
             ignores_acls: self.authorizer.ignores_acls(),
             quotas: Quotas::default(),
+            usage: Default::default(),
             allows_quorum_changes: self.allow_quorum_changes,
         };
         check_endpoints(&security.endpoints()).map_err(anyhow::Error::msg)?;

@@ -15,6 +15,7 @@ pub mod machine;
 mod metrics;
 mod regression;
 mod rollback;
+mod security_report;
 pub mod stray_files;
 pub(crate) mod stray_report;
 mod tokio_door;

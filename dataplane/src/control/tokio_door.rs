@@ -5,6 +5,7 @@ use super::controllers_file::{load_controllers, store_controllers};
 use super::disk_file::{mark_boot, mark_clean, replace};
 use super::door::{Door, Failure};
 use super::image_file::store_image;
+use super::security_report;
 use super::stray_report::StrayReporter;
 use crate::io::Instant;
 use crate::io::ring::RingIo;
@@ -12,7 +13,7 @@ use control_api::calls::DescribeQuorum;
 use control_api::client::{CALL_ROUND_TRIPS, ClientError, ControlClient};
 use control_api::frame::META_GROUP;
 use control_api::handshake::{Party, Role};
-use control_api::ids::Position;
+use control_api::ids::{BrokerId, Position};
 use control_api::image::MetadataImage;
 use control_api::latency;
 use control_api::level::{ClusterLevel, Level};
@@ -92,6 +93,16 @@ impl TokioDoor {
         let clients = [door.client.clone(), door.beats.clone()];
         spawn_local(learn_controllers(clients, door.data.clone(), learnt));
         door
+    }
+
+    pub(crate) fn report_security(&self, broker: BrokerId, only_audits: bool) {
+        let client = self.client.clone();
+        spawn_local(security_report::run(
+            client,
+            self.level.clone(),
+            broker,
+            only_audits,
+        ));
     }
 
     pub(crate) fn report_strays(&self, reporter: StrayReporter) {

@@ -28,11 +28,15 @@ pub(crate) async fn report<I: Io>(shard: Rc<Shard<I>>) {
 }
 
 fn entry<I: Io>(shard: &Shard<I>, key: PartitionKey, end: Offset) -> LogEnd {
-    let start = shard.open_partition(key).map(|it| it.earliest_offset());
+    let partition = shard.open_partition(key);
+    let start = partition.as_ref().map(|it| it.earliest_offset());
+    let now_ms = shard.io.clock().earliest_ms;
+    let expiring_end = partition.and_then(|it| it.log().retention().expiring_end(now_ms));
     LogEnd {
         topic: key.topic,
         partition: key.partition as u32,
         log_start: start.map_or(0, |it| it.0),
         offset: end.0,
+        expiring_end: expiring_end.map_or(0, |it| it.0),
     }
 }

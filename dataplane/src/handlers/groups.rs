@@ -49,7 +49,7 @@ pub(super) async fn report_owner<I: Io>(
     context: &RequestContext<'_>,
     group: &str,
 ) {
-    owner_reports::report(services, context.peer.principal(), Subject::Group(group)).await;
+    owner_reports::report(services, context.peer, Subject::Group(group)).await;
 }
 
 /// The groups on which the client has the API's permission, and the others.

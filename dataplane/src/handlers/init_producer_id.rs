@@ -40,12 +40,7 @@ pub(crate) async fn handle<I: Io>(
     let allowed = authorize(&context.access, request).await;
     let checked = allowed.and(check(request));
     if let (Ok(()), Some(id)) = (checked, request.transactional_id) {
-        owner_reports::report(
-            services,
-            context.peer.principal(),
-            Subject::TransactionalId(id),
-        )
-        .await;
+        owner_reports::report(services, context.peer, Subject::TransactionalId(id)).await;
         let producer = init_transactional(services, context, request, id).await;
         encode(context.to, producer, answer)?;
         return Ok(Handled::Answered);

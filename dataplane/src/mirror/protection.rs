@@ -52,7 +52,8 @@ impl Exposure {
 /// False if no topic can be exposed, whatever the source does.
 pub(super) fn is_at_risk<I: Io>(source: &Source<I>) -> bool {
     let authorizer = source.shard.security.authorizer.as_ref();
-    source.definition.copies_acls && authorizer.is_none_or(allows_without_acls)
+    let is_open = authorizer.is_none_or(|it| it.only_audits() || allows_without_acls(it));
+    source.definition.copies_acls && is_open
 }
 
 pub(super) async fn find_exposure<I: Io>(
@@ -68,7 +69,7 @@ pub(super) async fn find_exposure<I: Io>(
     if !has_authorizer.context("cannot find out whether the source has an authorizer")? {
         return Ok(nothing);
     }
-    if source.shard.security.authorizer.is_none() {
+    if source.shard.security.authorizer.is_none() || source.shard.security.only_audits() {
         return Ok(Exposure::Everything);
     }
     let image = source.shard.image();

@@ -69,7 +69,7 @@ impl<I: Io> Caller<I> {
         let (shard, io, peer) = (&self.shard, &self.shard.io, self.peer);
         // The peer takes the number modulo its own number of shards, which spreads the connections over them.
         let opened = connect::open(shard, peer, shard.id.0, Purpose::Calls, &self.dialer);
-        let (stream, welcome, (host, port)) = match opened.await {
+        let (stream, welcome, dialed) = match opened.await {
             Ok(opened) => opened,
             Err(error) => {
                 return (self.failures).failed(io.now(), Some(peer), error.cause(), &error);
@@ -77,8 +77,8 @@ impl<I: Io> Caller<I> {
         };
         let memory = shard.replication.frame_memory.clone();
         let link = Link::new(io.clone(), stream, memory, Role::Caller);
-        let replaced = connect::replaced(shard, peer, welcome.incarnation, (&host, port));
-        let watching = select::either(replaced, self.failures.watch_recovery(io, peer));
+        let obsolete = connect::obsolete(shard, peer, welcome.incarnation, dialed);
+        let watching = select::either(obsolete, self.failures.watch_recovery(io, peer));
         let calling = select::either(self.receive(&link), self.send(&link));
         let error = link.run(1, select::either(calling, watching)).await;
         (self.failures).failed(io.now(), Some(peer), Cause::of(&error), &error);

@@ -27,6 +27,7 @@ impl Cause {
             | StreamError::Io(_)
             | StreamError::Closed
             | StreamError::Moved
+            | StreamError::Revoked
             | StreamError::Replaced => Cause::Closed,
             StreamError::Silent(_) => Cause::Silent,
         }

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use control_api::ids::{BrokerId, Incarnation};
+use control_api::secret::Revocation;
+use control_api::secured::SecretSource;
 
 use super::dial::{Dialer, Target};
 use super::handshake::{self, Admission, HandshakeError, Hello, Purpose, Welcome};
@@ -11,18 +13,43 @@ use super::receiver::StreamError;
 use crate::connection::stream::Stream;
 use crate::io::Io;
 use crate::shard::Shard;
+use crate::task::select;
 
 /// The pause before a name that did not resolve is looked up again.
 const PREFETCH_RETRY_MS: u64 = 5_000;
 
-/// Connects to a shard of another broker and authenticates. Also returns the host and port that were dialed.
+/// What a stream was opened with.
+pub(super) struct Dialed {
+    host: String,
+    port: u16,
+    revocation: Option<Revocation>,
+}
+
+/// Call it before the handshake.
+pub(super) fn watch_revocation(secret: &SecretSource) -> Option<Revocation> {
+    match secret {
+        SecretSource::File(secret) => Some(secret.watch_revocation()),
+        SecretSource::None | SecretSource::Tls(_) => None,
+    }
+}
+
+/// Both ends wait for this, because a peer that has only the removed secret would not close.
+pub(super) async fn revoked(revocation: Option<Revocation>) -> StreamError {
+    match revocation {
+        Some(revocation) => revocation.wait().await,
+        None => std::future::pending().await,
+    }
+    StreamError::Revoked
+}
+
+/// Connects to a shard of another broker and authenticates.
 pub(super) async fn open<I: Io>(
     shard: &Shard<I>,
     broker: BrokerId,
     to_shard: usize,
     purpose: Purpose,
     dialer: &Dialer,
-) -> Result<(Stream<I>, Welcome, (String, u16)), HandshakeError> {
+) -> Result<(Stream<I>, Welcome, Dialed), HandshakeError> {
     let image = shard.image();
     let peer = image.brokers.get(&broker);
     let ours = image.brokers.get(&shard.broker);
@@ -55,8 +82,13 @@ pub(super) async fn open<I: Io>(
             cluster_id: cluster_id.clone(),
             nonce: handshake::draw_nonce(io)?,
         };
+        let dialed = Dialed {
+            host: host.to_owned(),
+            port,
+            revocation: watch_revocation(&shard.secret),
+        };
         let welcome = handshake::offer(io, &stream, &hello, &admission).await?;
-        Ok((stream, welcome, (host.to_owned(), port)))
+        Ok((stream, welcome, dialed))
     };
     let target = Target {
         broker,
@@ -101,9 +133,20 @@ pub(super) async fn prefetch_addresses<I: Io>(shard: Rc<Shard<I>>) {
     }
 }
 
+/// Resolves when the stream must no longer be used.
+pub(super) async fn obsolete<I: Io>(
+    shard: &Shard<I>,
+    broker: BrokerId,
+    served: Incarnation,
+    dialed: Dialed,
+) -> StreamError {
+    let replaced = replaced(shard, broker, served, (&dialed.host, dialed.port));
+    select::either(revoked(dialed.revocation), replaced).await
+}
+
 /// Until another process than this one registers under the broker's id. One that ends while it is cut off says nothing on its connections,
 /// and a leader that has nothing to send would not find out. It also ends when the broker advertises another address than `dialed`.
-pub(super) async fn replaced<I: Io>(
+async fn replaced<I: Io>(
     shard: &Shard<I>,
     broker: BrokerId,
     served: Incarnation,

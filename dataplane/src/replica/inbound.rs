@@ -7,6 +7,7 @@ use control_api::ids::BrokerId;
 
 use super::callee::Callee;
 use super::cause::Cause;
+use super::connect;
 use super::failures::{FailureHistory, FailureLog};
 use super::handshake::{self, Admission, HandshakeError, Hello, Purpose, Welcome};
 use super::link::{Link, Role};
@@ -46,6 +47,7 @@ impl<I: Io> Inbound<I> {
         let (shard, io) = (&self.shard, &self.shard.io);
         let hello = Hello::read(&said).ok();
         let purpose = hello.as_ref().map_or(Purpose::Replication, |it| it.purpose);
+        let revoked = connect::revoked(connect::watch_revocation(&shard.secret));
         let leader = match self.authenticate(&stream, address, &said).await {
             Ok(leader) => leader,
             Err(error) => {
@@ -58,13 +60,14 @@ impl<I: Io> Inbound<I> {
             let link = Link::new(io.clone(), stream, memory, Role::Callee);
             let recovery = self.call_failures.watch_recovery(io, leader);
             let serving = select::either(self.callee.serve(&link), recovery);
-            let error = link.run(1, serving).await;
+            let error = link.run(1, select::either(serving, revoked)).await;
             return self.report(purpose, Some(leader), address, Cause::of(&error), &error);
         }
         let link = Link::new(io.clone(), stream, memory, Role::Follower);
         let receiving = receiver::run(shard, &link);
         let recovery = self.failures.watch_recovery(io, leader);
-        let error = link.run(1, select::either(receiving, recovery)).await;
+        let ending = select::either(recovery, revoked);
+        let error = link.run(1, select::either(receiving, ending)).await;
         // A leader closes its first connection unused when it learns how many shards this broker has.
         if link.has_received() || !matches!(error, StreamError::Closed) {
             self.report(purpose, Some(leader), address, Cause::of(&error), &error);

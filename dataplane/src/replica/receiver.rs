@@ -49,6 +49,8 @@ pub enum StreamError {
     Replaced,
     #[error("the follower advertises another address now")]
     Moved,
+    #[error("a cluster secret was removed, so the peer must authenticate again")]
+    Revoked,
 }
 
 type Slots<I> = Rc<RefCell<HashMap<Slot, Rc<Followed<I>>>>>;

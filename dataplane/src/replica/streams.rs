@@ -596,16 +596,15 @@ async fn keep<I: Io>(
                 streams.spread(&broker, welcome.shards);
                 continue;
             }
-            Ok((stream, welcome, (host, port))) => {
+            Ok((stream, welcome, dialed)) => {
                 streams.slow.unreachable.borrow_mut().remove(&broker.id);
                 broker.incarnation.set(Some(welcome.incarnation));
                 (broker.answered.borrow_mut()).insert(to_shard, welcome.incarnation);
                 let opened = io.now();
                 let memory = streams.shard.replication.frame_memory.clone();
                 let link = Link::new(io.clone(), stream, memory, Role::Leader);
-                let replaced =
-                    connect::replaced(shard, broker.id, welcome.incarnation, (&host, port));
-                let watching = select::either(replaced, failures.watch_recovery(&io, broker.id));
+                let obsolete = connect::obsolete(shard, broker.id, welcome.incarnation, dialed);
+                let watching = select::either(obsolete, failures.watch_recovery(&io, broker.id));
                 let patience =
                     2u64.saturating_pow(silences.saturating_sub(SILENCES_WITHOUT_BACKOFF));
                 let redirect = |fed: &Fed<I>, to| streams.redirect(&broker, fed, to_shard, to);

@@ -1,10 +1,12 @@
-//! What the client of one request may do. Every check reads the shard's current ACLs. Without an authorizer, a check is one branch.
+//! What the client of one request may do. Every check reads the shard's current ACLs.
+//! A permission that is checked and granted is recorded as used, also without an authorizer.
 //!
 //! A denial that the client is told of goes to the audit log. Checks that only filter a listing, or that have an alternative, are silent.
 
 use crate::connection::peer::Peer;
 use crate::io::Io;
 use crate::security::authorizer::{Acls, Authorizer, Denial, Grants, Requester, TopicViewer};
+use crate::security::usage::Usage;
 use crate::shard::Shard;
 use control_api::audit::Actor;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
@@ -20,6 +22,7 @@ pub enum Rule {
 #[derive(Clone, Copy)]
 pub struct Access<'a> {
     authorizer: Option<&'a Authorizer>,
+    usage: &'a Usage,
     shard: &'a dyn ShardView,
     peer: &'a Peer,
     client_id: Option<&'a str>,
@@ -38,6 +41,7 @@ impl<'a> Access<'a> {
     ) -> Self {
         Access {
             authorizer: shard.security.authorizer.as_ref(),
+            usage: &shard.security.usage,
             shard,
             peer,
             client_id,
@@ -60,13 +64,10 @@ impl<'a> Access<'a> {
     /// Checks the API's rule on one resource.
     #[inline]
     pub fn allows(&self, name: &str) -> bool {
-        let Some(authorizer) = self.authorizer else {
-            return true;
-        };
         match self.rule {
-            Rule::Needs(operation, kind) => self.check(authorizer, operation, kind, name),
+            Rule::Needs(operation, kind) => self.may(operation, kind, name),
             // A handler that asks has a permission to check, so its row is wrong. That must not grant anything.
-            Rule::Open => false,
+            Rule::Open => self.authorizer.is_none(),
         }
     }
 
@@ -91,17 +92,35 @@ impl<'a> Access<'a> {
     /// Checks another permission than the API's rule.
     #[inline]
     pub fn may(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
-        (self.authorizer).is_none_or(|authorizer| self.check(authorizer, operation, kind, name))
+        let is_allowed = (self.authorizer).is_none_or(|it| self.check(it, operation, kind, name));
+        if is_allowed {
+            let client = || {
+                (
+                    self.peer.principal().as_str(),
+                    self.client_id.unwrap_or_default(),
+                )
+            };
+            self.usage
+                .record(&self.peer.uses, (operation, kind, name), client);
+        }
+        is_allowed
     }
 
     /// As [`Access::may`], without an audit line.
     pub fn may_silently(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
+        // These two replace a permission on a topic. Unless an ACL grants them, the caller checks
+        // that one instead, so that it is recorded and audited.
+        let is_alternative = matches!(operation, Operation::Create | Operation::Delete);
+        if is_alternative && kind == ResourceType::Cluster {
+            let grants = (self.authorizer).map(|it| self.shard.grants(it, self.peer, kind, name));
+            return grants.is_some_and(|it| it.allows(operation));
+        }
         self.grants(kind, name).allows(operation)
     }
 
     /// All that the client may do on a resource. It bypasses the connection's cache, which a listing would flood.
     pub fn grants(&self, kind: ResourceType, name: &str) -> Grants {
-        match self.authorizer {
+        match self.enforcer() {
             Some(authorizer) => self.shard.grants(authorizer, self.peer, kind, name),
             None => Grants::ALL,
         }
@@ -121,9 +140,13 @@ impl<'a> Access<'a> {
             || self.check(authorizer, operation, kind, CLUSTER_NAME)
     }
 
-    /// `None` if the client sees every topic because there is no authorizer.
+    /// `None` if the client sees every topic because no ACLs are enforced.
     pub fn viewer(&self) -> Option<TopicViewer> {
-        (self.authorizer).map(|authorizer| authorizer.viewer(requester(self.peer)))
+        (self.enforcer()).map(|authorizer| authorizer.viewer(requester(self.peer)))
+    }
+
+    fn enforcer(&self) -> Option<&Authorizer> {
+        self.authorizer.filter(|it| !it.only_audits())
     }
 
     fn check(
@@ -151,7 +174,7 @@ impl<'a> Access<'a> {
             is_explicit: grants.denies_explicitly(operation),
         };
         self.shard.audit(authorizer, self.peer, &denial);
-        false
+        authorizer.only_audits()
     }
 }
 

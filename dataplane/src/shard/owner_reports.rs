@@ -3,15 +3,15 @@
 //! The controllers charge the state to that principal. Each request repeats the report until the
 //! subject exists and the controllers have confirmed its owner.
 
+use crate::connection::peer::Peer;
 use crate::io::{Instant, Io};
-use crate::security::Principal;
 use crate::shard::batches::Batches;
 use crate::shard::peers::Peers;
 use crate::shard::services::Services;
 use crate::task::event::Event;
 use crate::task::select;
 use control_api::calls::ReportOwners;
-use control_api::owners::{OwnerReport, Ownership, Subject};
+use control_api::owners::{OwnerReport, Ownership, Subject, address_principal};
 use foldhash::fast::RandomState;
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -62,12 +62,10 @@ impl Default for OwnerReports {
 }
 
 /// Call it after authorization, and before the request that may add state.
-pub(crate) async fn report<I: Io>(
-    services: &Services<I>,
-    principal: &Principal,
-    subject: Subject<'_>,
-) {
-    if principal.name() == "ANONYMOUS" || subject.name().len() > NAME_BYTES_MAX {
+pub(crate) async fn report<I: Io>(services: &Services<I>, peer: &Peer, subject: Subject<'_>) {
+    let principal = peer.principal();
+    let address = (principal.name() == "ANONYMOUS").then(|| peer.address.ip());
+    if address.is_some() && !subject.is_group() || subject.name().len() > NAME_BYTES_MAX {
         return;
     }
     let reports = &services.owner_reports;
@@ -76,8 +74,10 @@ pub(crate) async fn report<I: Io>(
     if reports.due.borrow().get(&key).is_some_and(|due| now < *due) {
         return;
     }
+    let address = address.map(address_principal);
+    let owner = address.as_deref().unwrap_or(principal.as_str());
     let report = Rc::new(Report {
-        owner: OwnerReport::new(subject, principal.as_str()).to_ownership(),
+        owner: OwnerReport::new(subject, owner).to_ownership(),
         is_stored: Cell::new(None),
         ended: Event::default(),
     });

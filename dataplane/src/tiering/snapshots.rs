@@ -11,6 +11,7 @@ use anyhow::{Result, bail, ensure};
 use control_api::calls::RenewStoreClaim;
 use control_api::failures::FailureKind;
 use control_api::image::BrokerRecord;
+use control_api::secured::SecretSource;
 use control_api::tiering::{ClaimRenewal, StoreClaim};
 use futures::{TryStreamExt, stream};
 
@@ -88,6 +89,14 @@ fn pause_ms<I: Io>(context: &TieringContext<I>) -> u64 {
     interval_ms(context).min(limit_ms)
 }
 
+/// Of the secret that encrypts a snapshot's users.
+fn secret_id<I: Io>(context: &TieringContext<I>) -> Option<String> {
+    match &context.secret {
+        SecretSource::File(secret) => secret.ids().into_iter().next(),
+        SecretSource::None | SecretSource::Tls(_) => None,
+    }
+}
+
 /// Whether another broker is in a round of the backup. A fenced one cannot finish it.
 /// Of two whose attempts have collided, the one with the lower id goes on.
 fn has_other_coordinator<I: Io>(context: &TieringContext<I>, is_retrying: bool) -> bool {
@@ -119,6 +128,7 @@ pub(super) async fn run<I: Io>(
     };
     let current = || context.with_image(|image| image.store_claims.current.sequence);
     let mut seen = None;
+    let mut stored_secret = secret_id(&context);
     // The next snapshot is due so many intervals after this time.
     let mut since = io.now();
     let mut intervals = 0;
@@ -146,7 +156,10 @@ pub(super) async fn run<I: Io>(
         // Until the next snapshot, a restore would take a paused backup for a running one.
         let is_pause_unstored = context.with_image(backup_config).interval_ms.is_none()
             && writer.backup.stored_cut() == current();
+        // The operator is about to discard the previous secret.
+        let secret = secret_id(&context);
         let wait_ms = match intervals {
+            1.. if secret != stored_secret => REQUEST_INTERVAL_MS.min(interval_ms),
             1 if is_pause_unstored => REQUEST_INTERVAL_MS.min(interval_ms),
             1 => pause_ms(&context),
             _ => intervals * interval_ms,
@@ -157,9 +170,13 @@ pub(super) async fn run<I: Io>(
         }
         let has_backup = context.with_image(backup_config).interval_ms.is_some();
         let started = io.now();
+        let is_new_snapshot = writer.prepared.is_none();
         let result = Box::pin(writer.store_next()).await;
         seen = Some(current());
         let Err(error) = result else {
+            if is_new_snapshot {
+                stored_secret = secret;
+            }
             since = if has_backup { started } else { io.now() };
             intervals = 1;
             backoff_ms = 0;

@@ -18,6 +18,9 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+trait Duplex: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin {}
+impl<T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin> Duplex for T {}
+
 const KIND_APPEND: u8 = frame::KIND_PEER_FIRST + 1;
 const KIND_VOTE: u8 = frame::KIND_PEER_FIRST + 3;
 
@@ -68,9 +71,9 @@ pub(crate) async fn throw_garbage(cluster: &Cluster) {
     // From strangers, and again from those who know the secret.
     for role in [None, Some(Role::Broker), Some(Role::Controller)] {
         for attack in &attacks {
-            let mut stream = match role {
-                None => Stream::Plain(TcpStream::connect(address).await.unwrap()),
-                Some(role) => member(cluster, address, role, leader % 3 + 1).await,
+            let mut stream: Box<dyn Duplex> = match role {
+                None => Box::new(TcpStream::connect(address).await.unwrap()),
+                Some(role) => Box::new(member(cluster, address, role, leader % 3 + 1).await),
             };
             let _ = stream.write_all(attack).await;
             let _ = stream.shutdown().await;

@@ -6,7 +6,7 @@ use crate::compat;
 use crate::groups::GroupSummaries;
 use crate::groups::parts::GroupPage;
 use crate::heartbeat::HeartbeatResponse;
-use crate::ids::{BrokerEpoch, PartitionEpoch, TopicId};
+use crate::ids::{BrokerEpoch, BrokerId, PartitionEpoch, TopicId};
 use crate::image::TopicRecord;
 use crate::latency::RoundTrip;
 use crate::message::{CommittedOffset, ControlError, NodeStatus, QuorumStatus, Response};
@@ -19,6 +19,7 @@ use crate::recovery::{EpochOutcome, PartitionRecovery};
 use crate::replica_health::PartitionHealth;
 use crate::security::SecuritySummary;
 use crate::security::acl::Acl;
+use crate::server_security::ServerSecurity;
 use crate::share::{ShareOutcome, ShareSummary};
 use crate::storage_health::StorageHealth;
 use crate::tiering::OffsetPage;
@@ -109,6 +110,7 @@ reply! { Clock(Option<ClockBounds>) }
 reply! { Clocks(ClockStatus) }
 reply! { StatePart(StatePart) }
 reply! { RoundTrips(Vec<RoundTrip>) }
+reply! { BrokerSecurity(Vec<(BrokerId, ServerSecurity)>) }
 reply! { ProducerIds { first, count } as ProducerIdBlock }
 reply! { DiskChecked { is_older } as DiskCheck }
 reply! { Done(Results), len }

@@ -52,6 +52,7 @@ use crate::security::acl::{Acl, AclFilter};
 use crate::security::quota::QuotaChange;
 use crate::security::scram::UserChange;
 use crate::security::{Endpoint, SecuritySummary};
+use crate::server_security::ServerSecurity;
 use crate::share::{ShareChange, ShareOutcome, ShareSummary};
 use crate::storage_health::{StorageChange, StorageHealth};
 use crate::tiering::{ClaimRenewal, OffsetKey, OffsetPage, TierChange, TopicRestore};
@@ -105,6 +106,9 @@ calls! {
     103 DescribeClocks -> ClockStatus, META, Level::SAFE_DEFAULTS;
     /// The round trips between the active controller and the other servers.
     104 DescribeRoundTrips -> Vec<RoundTrip>, META, Level::SAFE_DEFAULTS;
+    /// It is not stored, and a broker repeats it every few seconds.
+    140 ReportSecurity { broker: BrokerId, security: ServerSecurity } -> (), META, Level::SAFE_DEFAULTS;
+    141 DescribeBrokerSecurity -> Vec<(BrokerId, ServerSecurity)>, META, Level::SAFE_DEFAULTS;
     /// It is refused unless every controller and broker supports the level.
     35 RaiseFeatureLevel { level: Level, validate_only: bool } -> (), META, Level::FIRST;
 

@@ -38,6 +38,7 @@ impl From<LogEndsV1> for Vec<LogEnd> {
                 partition: end.partition,
                 log_start: earlier.first().map_or(0, |it| it.offset),
                 offset: end.offset,
+                expiring_end: 0,
             })
         });
         ends.collect()

@@ -12,6 +12,7 @@ fn a_log_start_is_an_entry_before_the_end() {
         partition,
         log_start,
         offset,
+        expiring_end: 0,
     };
     let request = Request::ReportLogEnds(vec![end(0, 0, 9), end(1, 7, 42), end(2, 0, 0)]);
     let old = vec![

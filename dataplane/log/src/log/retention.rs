@@ -91,6 +91,18 @@ impl<I: Io> Retention<'_, I> {
         Ok(due)
     }
 
+    /// The end of the segments that would be due if the retention were a tenth shorter. A tiered
+    /// log has none, because its records stay in the store.
+    pub fn expiring_end(&self, now_ms: i64) -> Option<Offset> {
+        let mut config = self.state.config.get();
+        config.retention_ms -= config.retention_ms / 10;
+        config.retention_bytes -= config.retention_bytes / 10;
+        let segments = &self.state.segments;
+        let due = self.count_due_under(&config, now_ms, segments.count());
+        let last = due.checked_sub(1).filter(|_| !config.is_tiered)?;
+        segments.with_live(|live| live.get(last).map(|it| it.next.get()))
+    }
+
     /// When back-dated records arrived, for a follower's [`Self::adopt_arrivals`].
     pub fn arrivals(&self) -> Vec<u8> {
         (self.state.arrivals.borrow()).to_message(self.state.progress.log_end())
@@ -276,11 +288,15 @@ impl<I: Io> Retention<'_, I> {
 
     /// How many of the `among` oldest segments are due; only those whose records consumers could read.
     fn count_due(&self, now_ms: i64, among: usize) -> usize {
+        self.count_due_under(&self.state.config.get(), now_ms, among)
+    }
+
+    fn count_due_under(&self, config: &LogConfig, now_ms: i64, among: usize) -> usize {
         let LogConfig {
             retention_bytes,
             retention_ms,
             ..
-        } = self.state.config.get();
+        } = *config;
         let is_aged =
             |newest_ms: i64| retention_ms >= 0 && now_ms.saturating_sub(newest_ms) > retention_ms;
         let segments = self.state.segments.snapshot();

@@ -9,6 +9,7 @@ use super::directory::Activity;
 use crate::security::authorizer::GrantCache;
 use crate::security::quota::{ConnectionPermit, QuotaCache, QuotaClient};
 use crate::security::sasl::SaslState;
+use crate::security::usage::RecordedUses;
 use crate::security::{Listener, Principal};
 
 #[derive(Clone)]
@@ -19,6 +20,7 @@ pub struct Peer {
     pub number: u64,
     pub sasl: RefCell<SaslState>,
     pub grants: GrantCache,
+    pub uses: RecordedUses,
     pub quota: QuotaCache,
     /// Counts the connection against its limits.
     pub permit: ConnectionPermit,
@@ -43,6 +45,7 @@ impl Peer {
             number: 0,
             sasl: RefCell::default(),
             grants: GrantCache::default(),
+            uses: RecordedUses::default(),
             quota: QuotaCache::default(),
             permit: ConnectionPermit::default(),
             principal: OnceCell::new(),

@@ -46,6 +46,10 @@ pub struct AuthorizerSettings {
     #[arg(value_name = "BOOL", value_parser = BoolishValueParser::new())]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub allow_everyone_if_no_acl_found: Option<bool>,
+    /// Allow every request, and only log those that the ACLs deny [default: false]
+    #[arg(long, global = true, env = "MILLRACE_AUTHORIZER_AUDIT_ONLY")]
+    #[arg(value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    pub authorizer_audit_only: Option<bool>,
 }
 
 impl AuthorizerSettings {
@@ -60,6 +64,7 @@ pub struct Authorizer {
     policy: Arc<Policy>,
     writers: WriterCache,
     audit: AuditLog,
+    only_audits: bool,
 }
 
 /// A client's right to see topics, in a form that a group coordinator can keep and apply to later metadata.
@@ -75,7 +80,11 @@ impl Authorizer {
     pub fn load(settings: &AuthorizerSettings) -> anyhow::Result<Option<Authorizer>> {
         let super_users = super_users(settings.super_users.as_deref().unwrap_or_default())?;
         let class_name = settings.authorizer_class_name.as_deref();
+        let only_audits = settings.authorizer_audit_only.unwrap_or(false);
         match class_name.unwrap_or_default().trim() {
+            "" | NO_AUTHORIZER if only_audits => {
+                bail!("--authorizer-audit-only needs --authorizer-class-name standard")
+            }
             "" | NO_AUTHORIZER => return Ok(None),
             "standard" | STANDARD_AUTHORIZER => {}
             other => bail!(
@@ -90,7 +99,13 @@ impl Authorizer {
             }),
             writers: WriterCache::default(),
             audit: AuditLog::default(),
+            only_audits,
         }))
+    }
+
+    /// Whether its callers must allow what it denies.
+    pub fn only_audits(&self) -> bool {
+        self.only_audits
     }
 
     /// All operations that the requester may do on one resource.
@@ -131,7 +146,13 @@ impl Authorizer {
         now: Instant,
         metrics: &AuthorizationMetrics,
     ) {
-        (self.audit).record(denial, &connection.audit_window, now, metrics);
+        (self.audit).record(
+            denial,
+            !self.only_audits,
+            &connection.audit_window,
+            now,
+            metrics,
+        );
     }
 }
 

@@ -7,6 +7,7 @@ mod principal;
 pub mod quota;
 pub mod sasl;
 pub mod tls;
+pub mod usage;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,6 +28,7 @@ pub struct Security {
     /// The operator has said that this broker needs no authorizer, whatever ACLs the cluster has.
     pub ignores_acls: bool,
     pub quotas: quota::Quotas,
+    pub usage: usage::Usage,
     /// Whether clients may change the controller quorum and the feature level, and unregister brokers.
     pub allows_quorum_changes: bool,
     /// What DescribeConfigs shows, by Kafka's names.
@@ -46,10 +48,16 @@ impl Security {
             authorizer: None,
             ignores_acls: false,
             quotas: quota::Quotas::default(),
+            usage: usage::Usage::default(),
             allows_quorum_changes: true,
             described: BTreeMap::new(),
             unused_settings: Vec::new(),
         }
+    }
+
+    /// Whether it has an authorizer that only logs what the ACLs deny.
+    pub fn only_audits(&self) -> bool {
+        self.authorizer.as_ref().is_some_and(|it| it.only_audits())
     }
 
     /// Whether the broker must not serve a cluster that has ACLs.

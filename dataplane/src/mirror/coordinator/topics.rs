@@ -51,7 +51,7 @@ pub(super) async fn add_missing<I: Io>(
             .get(&local.id)
             .filter(|it| it.mirror == source.name)
         else {
-            problems.push(format!("topic {name} is not copied, because another topic of that name exists here; exclude it, delete it here, or finish its `mirror reverse`"));
+            problems.push(format!("topic {name} is not copied, because another topic of that name exists here; exclude it, or finish its `mirror reverse`"));
             continue;
         };
         if record.is_deleted_at_source() && source_has(metadata, name, record) {

@@ -199,6 +199,13 @@ impl StoredImage {
         Ok(stored)
     }
 
+    /// Takes the users that another snapshot has decrypted, in the place of its own.
+    pub fn adopt_users(&mut self, other: &StoredImage) {
+        self.image.security.users = other.image.security.users.clone();
+        self.users = other.users;
+        self.encrypted_users.clear();
+    }
+
     /// It has no effect if the snapshot has no users.
     pub fn decrypt_users(&mut self, secret: &Secret) -> anyhow::Result<()> {
         if self.users == 0 || self.encrypted_users.is_empty() {

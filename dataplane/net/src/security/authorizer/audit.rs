@@ -50,6 +50,7 @@ impl AuditLog {
     pub(super) fn record(
         &self,
         denial: &Denial<'_>,
+        is_enforced: bool,
         connection: &Cell<AuditWindow>,
         now: Instant,
         metrics: &AuthorizationMetrics,
@@ -74,7 +75,8 @@ impl AuditLog {
             client_id = escaped(denial.client_id.unwrap_or_default()).as_str(),
             reason,
             suppressed,
-            "authorization denied"
+            "authorization {}",
+            if is_enforced { "denied" } else { "would be denied" }
         );
     }
 

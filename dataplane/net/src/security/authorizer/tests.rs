@@ -9,6 +9,7 @@ use std::task::{Context, Poll, Waker};
 
 fn settings(class_name: &str, super_users: &str) -> AuthorizerSettings {
     AuthorizerSettings {
+        authorizer_audit_only: None,
         authorizer_class_name: Some(class_name.to_owned()),
         super_users: Some(super_users.to_owned()),
         allow_everyone_if_no_acl_found: None,

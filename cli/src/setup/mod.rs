@@ -1,0 +1,335 @@
+//! `millrace setup`: writes what the hosts of a cluster need in `/etc/millrace`.
+//!
+//! ```text
+//! DIR/hosts, DIR/mode     what earlier runs were given
+//! DIR/*                   the CAs' keys, the originals of shared files, and the operator's profile
+//! DIR/HOST/*              the files of one host
+//! ```
+
+mod kubernetes;
+mod settings;
+
+use self::settings::Cluster;
+use crate::certificates::{Authority, Issued};
+use crate::dev::layout::replace_file;
+use crate::profile::Output;
+use anyhow::{Context, Result, ensure};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use clap::Args;
+use process_support::parse;
+use rcgen::KeyPair;
+use serde_json::json;
+use std::fs;
+use std::io::ErrorKind;
+use std::net::Ipv4Addr;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+pub(crate) const ADMINISTRATOR: &str = "admin";
+const CERTIFICATE_DAYS: u32 = 365;
+const CONTROLLERS_MAX: usize = 3;
+const SECURED: &str = "secured cluster";
+const PLAINTEXT: &str = "plaintext cluster";
+/// The controllers trust every certificate of the first CA, so the listeners have their own.
+const AUTHORITIES: [&str; 2] = ["cluster", "listener"];
+
+#[derive(Args)]
+pub(crate) struct Arguments {
+    /// Names or IPv4 addresses of the hosts. In a new cluster the first three get controllers, or the first of fewer
+    #[arg(value_name = "HOST", value_parser = parse_host)]
+    hosts: Vec<String>,
+    /// The directory to write to. Keep it safe: it has all of the cluster's keys
+    #[arg(long, value_name = "DIR", default_value = "millrace-cluster", value_parser = parse::path())]
+    dir: PathBuf,
+    /// Issue new certificates for all hosts. They last a year
+    #[arg(long)]
+    renew: bool,
+    /// Set up a new cluster without TLS, logins and ACLs. Anyone who reaches it can read and delete everything
+    #[arg(long)]
+    plaintext: bool,
+    /// Write the Secrets of the Helm chart for this namespace, instead of the files of hosts
+    #[arg(long, value_name = "NAMESPACE", value_parser = parse_label, conflicts_with_all = ["hosts", "plaintext"])]
+    kubernetes: Option<String>,
+    /// The name of the Helm release
+    #[arg(long, value_name = "NAME", default_value = "millrace", value_parser = parse_label, requires = "kubernetes")]
+    release: String,
+    #[command(flatten)]
+    output: Output,
+}
+
+/// A directory that only its owner can enter.
+struct Directory(PathBuf);
+
+/// The name becomes a directory, and appears in TOML and shell files.
+fn parse_host(text: &str) -> Result<String, String> {
+    let is_label = |it: &str| {
+        it.starts_with(|first: char| first.is_ascii_alphanumeric())
+            && it
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    };
+    let is_address = text.bytes().all(|it| it.is_ascii_digit() || it == b'.');
+    if text.len() > 253
+        || !text.split('.').all(is_label)
+        || is_address && text.parse::<Ipv4Addr>().is_err()
+    {
+        return Err("expected one host name or IPv4 address, without a port".to_owned());
+    }
+    Ok(text.to_ascii_lowercase())
+}
+
+fn parse_label(text: &str) -> Result<String, String> {
+    if text.contains('.') || parse_host(&format!("{text}.svc")).is_err() {
+        return Err("expected letters, digits and dashes".to_owned());
+    }
+    Ok(text.to_ascii_lowercase())
+}
+
+pub(crate) fn run(arguments: &Arguments) -> Result<()> {
+    match &arguments.kubernetes {
+        Some(namespace) => set_up_release(namespace, arguments),
+        None => set_up_hosts(arguments),
+    }
+}
+
+fn set_up_release(namespace: &str, arguments: &Arguments) -> Result<()> {
+    let root = Directory::create(std::path::absolute(&arguments.dir)?)?;
+    let release = kubernetes::Release {
+        name: &arguments.release,
+        namespace,
+    };
+    root.claim(&format!("Kubernetes release {namespace}/{}", release.name))?;
+    release.write_secrets(&root, arguments.renew)?;
+    let file = root.0.join(kubernetes::FILE);
+    let text = format!(
+        "wrote the chart's Secrets; to create them, run:\nkubectl apply --server-side -f {}\n",
+        file.display()
+    );
+    let object = json!({"directory": root.0.to_string_lossy(), "secrets": file.to_string_lossy()});
+    arguments.output.format().print(&text, &object)
+}
+
+fn set_up_hosts(arguments: &Arguments) -> Result<()> {
+    let known = Directory(arguments.dir.clone()).read("hosts")?;
+    ensure!(
+        known.is_some() || !arguments.hosts.is_empty(),
+        "{} has no cluster yet; name its hosts",
+        arguments.dir.display()
+    );
+    let root = Directory::create(std::path::absolute(&arguments.dir)?)?;
+    let cluster = extend_cluster(&root, known.as_deref(), arguments)?;
+    let mut shared = vec![("secret".to_owned(), root.random_text("secret")?)];
+    let mut authorities = Vec::new();
+    if cluster.is_secured {
+        for kind in AUTHORITIES {
+            let (authority, certificate) = root.authority(kind)?;
+            shared.push((format!("{kind}-ca.pem"), certificate));
+            authorities.push((kind, authority));
+        }
+        let password = root.random_text("admin.password")?;
+        let properties = |directory: &Path| {
+            settings::properties(password.trim(), &directory.join("listener-ca.pem"))
+        };
+        root.write("admin.properties", &properties(&root.0))?;
+        shared.push((
+            "admin.properties".to_owned(),
+            properties(settings::INSTALLED.as_ref()),
+        ));
+        shared.push(("admin.password".to_owned(), password));
+        shared.push((
+            "metrics.token".to_owned(),
+            root.random_text("metrics.token")?,
+        ));
+        root.certify(
+            "cluster",
+            &authorities[0].1,
+            &[ADMINISTRATOR],
+            arguments.renew,
+        )?;
+    }
+    root.write("profile.toml", &cluster.profile())?;
+    root.write("prometheus.yml", &cluster.scrape_config())?;
+    for (index, host) in cluster.hosts.iter().enumerate() {
+        let directory = Directory::create(root.0.join(host))?;
+        for (name, text) in &shared {
+            directory.write(name, text)?;
+        }
+        for (kind, authority) in &authorities {
+            directory.certify(kind, authority, &[host], arguments.renew)?;
+        }
+        // The operator may have edited these.
+        for (name, text) in cluster.files_of(index) {
+            directory.read_or_create(name, || Ok(text))?;
+        }
+    }
+    let text = format!(
+        "{} {}:\n{}wrote a directory for each host in {}\ninstall its files in {} on that host, as docs/deploy/linux.md shows\n",
+        if known.is_some() { "existing" } else { "new" },
+        if cluster.is_secured {
+            SECURED
+        } else {
+            PLAINTEXT
+        },
+        root.read("hosts")?.unwrap_or_default(),
+        root.0.display(),
+        settings::INSTALLED
+    );
+    let object = json!({
+        "directory": root.0.to_string_lossy(),
+        "hosts": cluster.hosts,
+        "controllers": cluster.hosts[..cluster.controllers],
+        "secured": cluster.is_secured,
+    });
+    arguments.output.format().print(&text, &object)
+}
+
+/// `known` has a line for each host: its id, its name, and for some the word `controller`.
+fn extend_cluster(root: &Directory, known: Option<&str>, arguments: &Arguments) -> Result<Cluster> {
+    let was_plaintext = root.read("mode")?.is_some_and(|it| it.trim() == PLAINTEXT);
+    let is_secured = !(arguments.plaintext || was_plaintext);
+    ensure!(
+        is_secured || !arguments.renew,
+        "a plaintext cluster has no certificates"
+    );
+    root.claim(if is_secured { SECURED } else { PLAINTEXT })?;
+    let mut hosts = Vec::new();
+    let mut controllers = 0;
+    for line in known.unwrap_or_default().lines() {
+        let mut words = line.split_whitespace();
+        let id = (hosts.len() + 1).to_string();
+        let host = words.next().filter(|it| *it == id).and(words.next());
+        let host = host.and_then(|it| parse_host(it).ok());
+        hosts.push(host.with_context(|| {
+            format!("the file `hosts` lacks its line for id {id}; retired hosts must stay in it")
+        })?);
+        controllers += words.count().min(1);
+    }
+    for host in &arguments.hosts {
+        if !hosts.contains(host) {
+            hosts.push(host.clone());
+        }
+    }
+    ensure!(!hosts.is_empty(), "name the cluster's hosts");
+    if controllers == 0 {
+        controllers = if hosts.len() >= CONTROLLERS_MAX {
+            CONTROLLERS_MAX
+        } else {
+            1
+        };
+    }
+    let lines = hosts.iter().enumerate().map(|(index, host)| {
+        let role = if index < controllers {
+            " controller"
+        } else {
+            ""
+        };
+        format!("{} {host}{role}\n", index + 1)
+    });
+    root.write("hosts", &String::from_iter(lines))?;
+    Ok(Cluster {
+        hosts,
+        controllers,
+        is_secured,
+    })
+}
+
+impl Directory {
+    fn create(path: PathBuf) -> Result<Directory> {
+        let created = fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&path);
+        created.with_context(|| format!("cannot create {}", path.display()))?;
+        Ok(Directory(path))
+    }
+
+    fn read(&self, name: &str) -> Result<Option<String>> {
+        let path = self.0.join(name);
+        match fs::read_to_string(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            read => read
+                .map(Some)
+                .with_context(|| format!("cannot read {}", path.display())),
+        }
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result<()> {
+        replace_file(&self.0.join(name), text, 0o600)
+    }
+
+    fn read_or_create(
+        &self,
+        name: &str,
+        create: impl FnOnce() -> Result<String>,
+    ) -> Result<String> {
+        if let Some(text) = self.read(name)? {
+            return Ok(text);
+        }
+        let text = create()?;
+        self.write(name, &text)?;
+        Ok(text)
+    }
+
+    /// A directory serves one cluster, so that no two share their keys.
+    fn claim(&self, mode: &str) -> Result<()> {
+        let stored = self.read_or_create("mode", || Ok(format!("{mode}\n")))?;
+        ensure!(
+            stored.trim() == mode,
+            "{} is that of a {}; use another --dir",
+            self.0.display(),
+            stored.trim().escape_debug()
+        );
+        Ok(())
+    }
+
+    fn random_text(&self, name: &str) -> Result<String> {
+        let random = || Ok(BASE64_URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()) + "\n");
+        self.read_or_create(name, random)
+    }
+
+    /// Also returns its certificate.
+    fn authority(&self, kind: &str) -> Result<(Authority, String)> {
+        let [key_file, certificate_file] = ["key", "pem"].map(|it| format!("{kind}-ca.{it}"));
+        let key = self.read_or_create(&key_file, || {
+            // A new key would issue certificates that the cluster does not trust.
+            ensure!(
+                self.read(&certificate_file)?.is_none(),
+                "{key_file} is missing in {}; restore it",
+                self.0.display()
+            );
+            Ok(KeyPair::generate()?.serialize_pem())
+        })?;
+        let key = KeyPair::from_pem(&key).with_context(|| format!("{key_file} is damaged"))?;
+        let authority = Authority::new(&format!("Millrace {kind} CA"), key);
+        let certificate =
+            self.read_or_create(&certificate_file, || Ok(authority.certificate()?))?;
+        ensure!(
+            authority.has_subject_of(&certificate),
+            "{certificate_file} is not from `millrace setup`; with your own CA, issue the certificates yourself"
+        );
+        Ok((authority, certificate))
+    }
+
+    /// Keeps an existing certificate unless `renews` is set.
+    fn certify(
+        &self,
+        kind: &str,
+        authority: &Authority,
+        names: &[&str],
+        renews: bool,
+    ) -> Result<Issued> {
+        let [key_file, certificate_file] = ["key", "pem"].map(|it| format!("{kind}.{it}"));
+        if !renews
+            && let Some(key) = self.read(&key_file)?
+            && let Some(certificate) = self.read(&certificate_file)?
+        {
+            return Ok(Issued { key, certificate });
+        }
+        let issued = authority.issue(names, Some(CERTIFICATE_DAYS));
+        let issued =
+            issued.with_context(|| format!("cannot issue a certificate for {}", names[0]))?;
+        self.write(&key_file, &issued.key)?;
+        self.write(&certificate_file, &issued.certificate)?;
+        Ok(issued)
+    }
+}

@@ -1,0 +1,107 @@
+"""`millrace setup` and `millrace convert` write settings that the servers accept. test_deployment.py runs a cluster from them."""
+
+import stat
+import subprocess
+import tomllib
+
+from millrace_command import error, output, program, result
+from skips import needs
+
+HOSTS = ["a.example.com", "b.example.com", "10.0.0.3"]
+PROPERTIES = r"""
+process.roles=broker,controller
+node.id=2
+controller.quorum.voters=1@a:9093,2@b:9093,3@c:9093
+listeners=SASL_SSL://:9092,CONTROLLER://:9093
+advertised.listeners=SASL_SSL://b:9092
+controller.listener.names=CONTROLLER
+listener.security.protocol.map=CONTROLLER:PLAINTEXT,\
+  SASL_SSL:SASL_SSL
+log.dirs=/disk1,/disk2
+log.retention.hours=168
+log.roll.hours=1
+log.roll.ms=5000
+num.partitions=six
+num.io.threads=8
+offsets.retention.minutes=60
+super.users=User:a;User:b
+listener.name.sasl_ssl.ssl.client.auth=required
+ssl.keystore.location=/etc/kafka/server.jks
+sasl.jaas.config=a.B required password="s3cret";
+my.plugin.password=s3cret
+broker.rack=01
+listener.name.controller.ssl.client.auth=required
+"""
+
+
+def contents(directory):
+    return {str(it.relative_to(directory)): it.read_bytes() for it in directory.rglob("*") if it.is_file()}
+
+
+@needs("promtool")
+def test_a_host_is_added_and_certificates_are_renewed_without_other_changes(tmp_path):
+    directory = tmp_path / "cluster"
+    assert "name its hosts" in error("setup", "--dir", directory)
+    for name in ("a:9092", "../a", "a,b", "10.0.0.300"):
+        assert "expected one host name" in error("setup", name, "--dir", directory)
+    assert result("setup", *HOSTS, "--dir", directory)["controllers"] == HOSTS
+    assert all(stat.S_IMODE(it.stat().st_mode) & 0o077 == 0 for it in [directory, *directory.rglob("*")])
+    assert not list(directory.glob("*/*-ca.key"))
+    (directory / "alerts.yml").write_text("groups: []\n")
+    subprocess.run(["promtool", "check", "config", "prometheus.yml"], cwd=directory, capture_output=True, check=True)
+    with (directory / HOSTS[0] / "broker.toml").open("a") as settings:
+        settings.write('rack = "a"\n')
+
+    before = contents(directory)
+    assert result("setup", "D.example.com", HOSTS[1], "--dir", directory)["hosts"] == [*HOSTS, "d.example.com"]
+    added = contents(directory)
+    assert {name for name in before if before[name] != added[name]} == {"hosts", "profile.toml", "prometheus.yml"}
+    assert tomllib.loads(added["d.example.com/broker.toml"].decode())["id"] == 4
+    assert "d.example.com/controller.toml" not in added
+
+    output("setup", "--renew", "--dir", directory)
+    changed = {name.rpartition("/")[2] for name, text in contents(directory).items() if text != added[name]}
+    assert changed == {"cluster.pem", "cluster.key", "listener.pem", "listener.key"}
+    assert "secured cluster" in error("setup", "--plaintext", "--dir", directory)
+    hosts = (directory / "hosts").read_text()
+    (directory / "hosts").write_text(hosts.replace("2 b.example.com controller\n", ""))
+    assert "lacks its line for id 2" in error("setup", "e.example.com", "--dir", directory)
+    (directory / "hosts").write_text(hosts)
+    (directory / "cluster-ca.pem").write_bytes(added["listener-ca.pem"])
+    assert "with your own CA" in error("setup", "--renew", "--dir", directory)
+    (directory / "cluster-ca.key").unlink()
+    assert "cluster-ca.key is missing" in error("setup", "--renew", "--dir", directory)
+
+
+def test_plaintext_is_a_choice_that_stays(tmp_path):
+    output("setup", "a", "b", "--plaintext", "--dir", tmp_path)
+    added = result("setup", "c", "--dir", tmp_path)
+    assert (added["hosts"], added["controllers"], added["secured"]) == (["a", "b", "c"], ["a"], False)
+    assert sorted(it.name for it in (tmp_path / "c").iterdir()) == ["broker.toml", "secret", "variables"]
+    assert "no certificates" in error("setup", "--renew", "--dir", tmp_path)
+
+
+def test_a_server_properties_is_converted_whole(tmp_path):
+    file = tmp_path / "server.properties"
+    file.write_bytes(PROPERTIES.replace("\n", "\r\n").encode("utf-8-sig"))
+    converted = result("convert", file)
+    assert converted["broker"] == {
+        "id": "2",
+        "rack": "01",
+        "controllers": "a:9093,b:9093,c:9093",
+        "listeners": "SASL_SSL://:9092",
+        "advertised_listeners": "SASL_SSL://b:9092",
+        "listener_security_protocol_map": "SASL_SSL:SASL_SSL",
+        "super_users": "User:a;User:b",
+        "listener.name.sasl_ssl.ssl.client.auth": "required",
+    }
+    peers = "1=a:9093,2=b:9093,3=c:9093"
+    assert converted["controller"] == {"id": "2", "peers": peers, "listen": "0.0.0.0:9093", "offsets_retention_minutes": "60"}
+    assert converted["cluster_configs"] == {"log.retention.ms": "604800000", "log.roll.ms": "5000"}
+    left = "log.dirs log.roll.hours my.plugin.password num.io.threads num.partitions process.roles sasl.jaas.config ssl.keystore.location"
+    assert sorted(converted["not_converted"]) == ["listener.name.controller.ssl.client.auth", *left.split()]
+    text = output("convert", file).decode()
+    assert "s3cret" not in text and 'rack = "01"' in text
+    (tmp_path / "broker.toml").write_text(text.partition("# controller.toml")[0])
+    check = [program().with_name("millrace-broker"), "check", "--config", tmp_path / "broker.toml"]
+    assert "broker.toml" not in subprocess.run(check, capture_output=True, text=True, check=False).stderr
