@@ -1,12 +1,15 @@
 """Renders the Helm chart, and reads the manifests that are generated from it."""
 
+import json
 import re
 import subprocess
 import textwrap
+from pathlib import Path
 from typing import Any
 
 import yaml
 from cluster import ROOT
+from release_cluster import current_programs
 from skips import require
 
 CHART, MANIFESTS = ROOT / "deploy/helm/millrace", ROOT / "deploy/kubernetes"
@@ -17,15 +20,16 @@ NAMESPACE = "streams"
 Objects = dict[tuple[str, str], Any]
 
 
-def helm(*arguments: object, values: str = "", kubernetes: str = "1.35.0") -> subprocess.CompletedProcess[str]:
-    """Runs a subcommand that needs no cluster. `values` is YAML."""
+def helm(*arguments: object, values: str = "", kubernetes: str = "1.35.0", security: str = "manual") -> subprocess.CompletedProcess[str]:
+    """Runs a subcommand that needs no cluster. `values` is YAML. An empty `security` is the chart's default."""
     require(HELM)
     command = [str(HELM), *map(str, arguments), f"--namespace={NAMESPACE}", f"--kube-version={kubernetes}", "--values=-"]
+    command += [f"--set=security={security}"] if security else []
     return subprocess.run(command, input=textwrap.dedent(values), capture_output=True, text=True, timeout=120, check=False)
 
 
-def template(values: str = "", release: str = "millrace", kubernetes: str = "1.35.0") -> str:
-    done = helm("template", release, CHART, values=values, kubernetes=kubernetes)
+def template(values: str = "", release: str = "millrace", kubernetes: str = "1.35.0", security: str = "manual") -> str:
+    done = helm("template", release, CHART, values=values, kubernetes=kubernetes, security=security)
     assert done.returncode == 0, done.stderr
     return done.stdout
 
@@ -37,8 +41,14 @@ def parse(text: str) -> Objects:
     return objects
 
 
-def render(values: str = "", release: str = "millrace") -> Objects:
-    return parse(template(values, release))
+def render(values: str = "", release: str = "millrace", security: str = "manual") -> Objects:
+    return parse(template(values, release, security=security))
+
+
+def secrets(directory: Path, namespace: str = NAMESPACE) -> list[Any]:
+    """The Secrets that `millrace setup` writes for the chart's defaults."""
+    subprocess.run([current_programs() / "millrace", "setup", "--kubernetes", namespace, "--dir", directory], check=True, timeout=120)
+    return list(json.loads((directory / "secrets.json").read_text())["items"])
 
 
 def manifests() -> Objects:

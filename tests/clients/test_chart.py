@@ -55,15 +55,30 @@ def test_only_an_install_forms_a_cluster():
     assert ("Job", "millrace-init") not in chart.parse(upgrade.stdout)
 
 
+def test_an_upgrade_that_cannot_see_the_cluster_does_not_guess_its_security():
+    done = chart.helm("template", "millrace", CHART, "--is-upgrade", security="")
+    assert done.returncode != 0 and "set security to" in done.stderr
+
+
+def test_a_secured_release_takes_named_secrets_and_gives_prometheus_the_token():
+    values = "controllers: {tlsSecretName: own}\nnetworkPolicy: {enabled: false}\nserviceMonitor: {enabled: true}"
+    objects = chart.render(values, security="")
+    assert "NetworkPolicy" not in [kind for kind, _ in objects]
+    assert "millrace-control-tls" not in re.findall(r"'secretName': '(.*?)'", str(objects))
+    (endpoint,) = objects["ServiceMonitor", "millrace-broker"]["spec"]["endpoints"]
+    assert (endpoint["scheme"], endpoint["tlsConfig"]["ca"]["secret"]["name"]) == ("https", "own")
+    assert endpoint["authorization"]["credentials"] == {"name": "millrace-metrics", "key": "token"}
+
+
 def test_the_examples_of_the_manual_render():
     examples = re.findall(r"^```yaml\n(.*?)^```", (ROOT / "docs/deploy/kubernetes.md").read_text(), re.MULTILINE | re.DOTALL)
     assert examples
     for values in examples:
-        chart.render(values)
+        chart.render(values, security="")
 
 
 def test_the_chart_passes_lint():
-    done = chart.helm("lint", "--strict", CHART)
+    done = chart.helm("lint", "--strict", CHART, security="")
     assert done.returncode == 0, done.stdout
 
 

@@ -3,6 +3,7 @@
 import contextlib
 import re
 
+import chart
 import pytest
 from chart import CHART, HELM
 from chart_release import Release
@@ -80,6 +81,37 @@ def test_an_upgrade_of_the_released_chart_waits_for_a_pod_that_fails_halfway(rel
     assert release.replaced == ["controller-3", "controller-1", "controller-2", "broker-3", "broker-2", "broker-1"]
     assert_rolled_out(release, "millrace:next")
     assert node_spread(release) == "ScheduleAnyway"
+
+
+def is_secured(release):
+    command = release.request("GET", BROKERS)["spec"]["template"]["spec"]["containers"][0]["command"]
+    policies = release.kubernetes.request("GET", f"/apis/networking.k8s.io/v1/namespaces/{release.namespace}/networkpolicies")["items"]
+    signs = {"--listeners=SASL_SSL://[::]:9092" in command, "--metrics-tls=true" in command, bool(policies)}
+    (sign,) = signs
+    return sign
+
+
+def test_a_new_release_is_secured_and_stays_so(release, tmp_path):
+    first, *others = chart.secrets(tmp_path / "cluster", release.namespace)
+    release.request("POST", "secrets", first)
+    assert_refused(release, "image.tag=first", "millrace-control-tls is missing", "millrace-metrics is missing", subcommand="install")
+    for secret in others:
+        release.request("POST", "secrets", secret)
+    install(release, CHART)
+    assert is_secured(release)
+    for pod in release.request("GET", "pods")["items"]:
+        for volume in pod["spec"]["volumes"]:
+            assert "secret" not in volume or release.request("GET", f"secrets/{volume['secret']['secretName']}")["data"]
+    assert_refused(release, "security=manual", "security must stay secured")
+    release.helm("upgrade", CHART, "--no-hooks", "--reset-values")
+    assert is_secured(release)
+
+
+def test_a_plaintext_release_stays_so(release):
+    install(release, RELEASED_CHART)
+    assert_refused(release, "security=secured", "security must stay manual")
+    release.helm("upgrade", CHART, "--no-hooks", "--reset-then-reuse-values")
+    assert not is_secured(release)
 
 
 def test_a_second_upgrade_takes_over_from_a_stuck_one_and_can_be_rolled_back(release):

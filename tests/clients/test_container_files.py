@@ -2,6 +2,7 @@
 
 Each service or pod gets a network namespace, its volumes and its memory limit, and runs as the image's user with io_uring refused."""
 
+import base64
 import contextlib
 import copy
 import dataclasses
@@ -311,6 +312,28 @@ def test_the_kubernetes_manifests(engine, capfd):
     assert consume(broker.box) == RECORDS
     stop(broker.process)
     assert "cannot recover a shared-memory file" not in capfd.readouterr().err
+
+
+def test_the_defaults_of_the_chart_open_nothing_without_credentials(engine, tmp_path):
+    secrets = {
+        it["metadata"]["name"]: {key: base64.b64decode(data).decode() for key, data in it["data"].items()}
+        for it in chart.secrets(tmp_path / "cluster")
+    }
+    objects = chart.render("brokers: {replicas: 2, config: {shards: 1}}\ncontrollers: {replicas: 1}", security="")
+    broker, other = install(engine, objects, secrets)
+    engine.add_names(other.host, ["millrace"])
+    admin = with_variables(broker.box, MILLRACE_CLIENT_PROFILE="/var/lib/millrace-admin/profile.toml")
+    produce(admin)
+    assert consume(admin) == RECORDS
+    admin.output("millrace", "status", "--wait")
+
+    assert broker.box.run("kcat", "-L", "-m", 2, "-b", "millrace:9092").returncode != 0
+    assert broker.box.run("env", "-u", "MILLRACE_TLS_CERT", "-u", "MILLRACE_TLS_KEY", "-u", "MILLRACE_TLS_CA", "millrace", "status").returncode
+    # As the ServiceMonitor scrapes.
+    name = "millrace-controller-1.millrace-controller"
+    scrape = ["curl", "-f", "--cacert", "/var/lib/millrace-control-tls/ca.crt", "--connect-to", "::127.0.0.1:", f"https://{name}:10092/metrics"]
+    assert "401" in broker.box.run(*scrape).stderr
+    assert "millrace_" in broker.box.output(*scrape, "--oauth2-bearer", secrets["millrace-metrics"]["token"].strip())
 
 
 def tls_secret(authority, names):

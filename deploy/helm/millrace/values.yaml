@@ -12,6 +12,13 @@ image:
 # An existing Secret with the cluster secret in its key `secret`. Empty for the name of the release.
 clusterSecretName: ""
 
+# `secured` turns on TLS, logins, ACLs, the metrics token and the NetworkPolicy, with the Secrets of `millrace setup --kubernetes`.
+# With `manual`, they are off unless you set their values. Empty for `secured` at the install, and for no change at an upgrade.
+security: ""
+
+# A Secret whose key `token` Prometheus must present. Scrapes use TLS if the controllers do. If secured, empty for RELEASE-metrics.
+metricsSecretName: ""
+
 # Cluster-wide Kafka configs, which a job sets after each install and upgrade. Removing one here does not reset it: set it to "".
 # Unless given here, default.replication.factor is the number of brokers up to 3, and min.insync.replicas is 2 if that is 3 or more.
 # An upgrade keeps what you have set these two to by other means.
@@ -46,6 +53,7 @@ controllers:
   # 1, 3 or 5. Choose it before the install: an upgrade cannot change the quorum.
   replicas: 3
   # A Secret with tls.crt, tls.key and ca.crt turns on mutual TLS for all connections to the controllers. Choose it before the install.
+  # If secured, empty for RELEASE-control-tls.
   tlsSecretName: ""
   storage: {size: 10Gi, className: ""}
   resources:
@@ -107,9 +115,9 @@ zones:
 listeners:
   # Port 9092, for replication and for clients inside Kubernetes.
   internal:
-    # PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL. Choose it before the install.
-    protocol: PLAINTEXT
-    # For SSL and SASL_SSL: a Secret with tls.crt, tls.key and ca.crt.
+    # PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL. Choose it before the install. Empty for SASL_SSL if secured, or else PLAINTEXT.
+    protocol: ""
+    # For SSL and SASL_SSL: a Secret with tls.crt, tls.key and ca.crt. If secured, empty for RELEASE-tls.
     tlsSecretName: ""
     # Whether clients need a certificate that ca.crt trusts: none, requested or required.
     clientAuth: none
@@ -146,10 +154,12 @@ sasl:
   admin:
     username: admin
     # An existing Secret with the key `password`. If set, the job creates this user or resets its password, and it is a super user.
+    # If secured, empty for RELEASE-admin.
     passwordSecretName: ""
 
 acls:
-  enabled: false
+  # true or false. Empty to follow `security`.
+  enabled: ""
   # Principals, such as "User:CN=backup".
   superUsers: []
 
@@ -181,7 +191,8 @@ tieredStorage:
 # Each list holds NetworkPolicy peers, and an empty list admits no one else.
 # Outgoing connections, such as those to the object store, are not restricted.
 networkPolicy:
-  enabled: false
+  # true or false. Empty to follow `security`.
+  enabled: ""
   # The internal listener. By default, all pods of the namespace.
   clients:
     - podSelector: {}

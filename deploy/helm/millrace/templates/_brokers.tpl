@@ -42,6 +42,9 @@ replicating during a rolling update that adds or removes the external listener.
 {{- end }}
 - {{ printf "--super-users=%s" (join ";" $users) | toJson }}
 {{- end }}
+{{- if and (eq .Values.security "secured") (not (hasKey .Values.brokers.config "allow_quorum_changes")) }}
+- --allow-quorum-changes=false
+{{- end }}
 {{- include "millrace.tieredFlags" . }}
 - --tail-dir=/run/millrace
 - --metrics=[::]:10092
@@ -122,6 +125,9 @@ exec "$@" "--advertised-listeners=$internal,EXTERNAL://$host:$port"
 {{ include "millrace.mount" (printf "%s-tls" $key) }}
 {{- end }}
 {{- end }}
+{{- if and (eq .Values.security "secured") .Values.sasl.admin.passwordSecretName }}
+{{ include "millrace.mount" "admin" }}
+{{- end }}
 {{- if .Values.tieredStorage.keysSecretName }}
 {{ include "millrace.mount" "tiered-keys" }}
 {{- end }}
@@ -135,6 +141,9 @@ exec "$@" "--advertised-listeners=$internal,EXTERNAL://$host:$port"
 {{- if and $listener.tlsSecretName (or (eq $key "internal") $listener.enabled) }}
 {{ include "millrace.secretVolume" (list (printf "%s-tls" $key) $listener.tlsSecretName) }}
 {{- end }}
+{{- end }}
+{{- with and (eq .Values.security "secured") .Values.sasl.admin.passwordSecretName }}
+{{ include "millrace.secretVolume" (list "admin" .) }}
 {{- end }}
 {{- with .Values.tieredStorage.keysSecretName }}
 {{ include "millrace.secretVolume" (list "tiered-keys" .) }}

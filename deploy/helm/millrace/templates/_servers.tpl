@@ -17,6 +17,9 @@ The resources of one kind of server. Takes a dict with
 {{- with (.serviceAccount).annotations }}
 {{- $_ := set $annotations "checksum/service-account" (toJson . | sha256sum) }}
 {{- end }}
+{{- if eq $root.Values.security "secured" }}
+{{- $_ := set $annotations "millrace/security" "secured" }}
+{{- end }}
 {{- if $values.config }}
 {{- $_ := set $annotations "checksum/config" (toJson $values.config | sha256sum) }}
 ---
@@ -118,6 +121,7 @@ spec:
           {{- include "millrace.containerSettings" $root | nindent 10 }}
           command:
             {{- toYaml .command | nindent 12 }}
+            {{- with include "millrace.metricsFlags" $root }}{{ trim . | nindent 12 }}{{ end }}
             {{- if $values.config }}
             - --config=/var/lib/millrace-config/{{ .component }}.toml
             {{- end }}
@@ -148,6 +152,7 @@ spec:
             {{- include "millrace.controlMounts" $root | nindent 12 }}
             - {name: data, mountPath: /var/lib/millrace}
             {{- if $values.config }}{{ include "millrace.mount" "config" | nindent 12 }}{{ end }}
+            {{- if $root.Values.metricsSecretName }}{{ include "millrace.mount" "metrics" | nindent 12 }}{{ end }}
             {{- with .mounts }}{{ trim . | nindent 12 }}{{ end }}
             {{- with $values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
@@ -156,6 +161,7 @@ spec:
         - name: config
           configMap: {name: {{ $name }}}
         {{- end }}
+        {{- with $root.Values.metricsSecretName }}{{ include "millrace.secretVolume" (list "metrics" .) | nindent 8 }}{{ end }}
         {{- with .volumes }}{{ trim . | nindent 8 }}{{ end }}
         {{- with $values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   volumeClaimTemplates:

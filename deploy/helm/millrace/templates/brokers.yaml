@@ -1,3 +1,4 @@
+{{- include "millrace.resolveSecurity" . -}}
 {{- $labels := include "millrace.labels" (list . "broker") -}}
 # Clients inside Kubernetes bootstrap from this Service.
 apiVersion: v1

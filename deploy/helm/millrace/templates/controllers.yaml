@@ -1,3 +1,4 @@
+{{- include "millrace.resolveSecurity" . -}}
 {{- $peers := list }}
 {{- range until (int .Values.controllers.replicas) }}
 {{- $peers = append $peers (printf "%d=%s" (add1 .) (include "millrace.controllerAddress" (list $ (add1 .)))) }}

@@ -1,3 +1,4 @@
+{{- include "millrace.resolveSecurity" . -}}
 {{- $labels := include "millrace.labels" (list . "defaults") }}
 {{- $admin := .Values.sasl.admin }}
 {{- $factor := get .Values.clusterConfig "default.replication.factor" | default (min 3 .Values.brokers.replicas) | int }}

@@ -1,3 +1,4 @@
+{{- include "millrace.resolveSecurity" . -}}
 {{- $external := .Values.listeners.external }}
 {{- if $external.enabled }}
 {{- /* Id 0 is the bootstrap Service. */}}

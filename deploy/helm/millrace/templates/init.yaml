@@ -1,3 +1,4 @@
+{{- include "millrace.resolveSecurity" . -}}
 {{- if and .Release.IsInstall .Values.formCluster }}
 {{- /* The network policies admit pods with these labels. */}}
 {{- $labels := include "millrace.labels" (list . "defaults") -}}

@@ -1,3 +1,4 @@
+{{- include "millrace.resolveSecurity" . -}}
 {{- $policy := .Values.networkPolicy }}
 {{- if $policy.enabled }}
 {{- $own := list }}

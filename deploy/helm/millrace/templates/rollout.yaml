@@ -1,4 +1,5 @@
 {{- /* The hooks that replace the pods in an upgrade or a rollback. files/rollout.sh says why. */}}
+{{- include "millrace.resolveSecurity" . }}
 {{- if and .Values.job.helmHook (dig "rolloutJob" true (.Values.upgrade | default dict)) }}
 {{- $name := printf "%s-rollout" .Release.Name }}
 {{- $labels := include "millrace.labels" (list . "rollout") }}

@@ -1,3 +1,4 @@
+{{- include "millrace.resolveSecurity" . -}}
 {{- $monitor := .Values.serviceMonitor }}
 {{- if $monitor.enabled }}
 {{- range $component := list "broker" "controller" }}
@@ -15,6 +16,18 @@ spec:
   endpoints:
     - port: metrics
       interval: {{ $monitor.interval }}
+      {{- with $.Values.metricsSecretName }}
+      authorization:
+        credentials: {name: {{ quote . }}, key: token}
+      {{- with $.Values.controllers.tlsSecretName }}
+      scheme: https
+      tlsConfig:
+        ca:
+          secret: {name: {{ quote . }}, key: ca.crt}
+        # All pods have the controllers' certificate.
+        serverName: {{ $.Release.Name }}-controller-1.{{ $.Release.Name }}-controller
+      {{- end }}
+      {{- end }}
       # Takes partition offsets from a controller, so that one target has all that kafka_exporter's dashboards need.
       params:
         offsets: [controller]

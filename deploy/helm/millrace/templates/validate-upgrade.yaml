@@ -1,4 +1,5 @@
 {{- /* Renders nothing. It refuses changes that would harm the installed cluster, which `helm template` cannot see. */}}
+{{- include "millrace.resolveSecurity" . }}
 {{- $problems := list }}
 {{- $namespace := .Release.Namespace }}
 {{- /* With --reuse-values, the values that the installed chart did not have are missing. */}}
@@ -41,6 +42,11 @@
 {{- $problems = append $problems (printf "%ss.storage.className must stay %q: a volume cannot change its class" $component $class) }}
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{- $security := include "millrace.installedSecurity" . }}
+{{- if and $security (ne $security .Values.security) }}
+{{- $problems = append $problems (printf "security must stay %s: the pods could not reach each other during the change" $security) }}
 {{- end }}
 
 {{- /* The claims still show the quorum after `kubectl scale` or `helm uninstall`. */}}

@@ -1,4 +1,5 @@
 {{- /* Renders nothing. It refuses the combinations of values for which values.schema.json could give no clear message. */}}
+{{- include "millrace.resolveSecurity" . }}
 {{- $problems := list }}
 {{- $external := .Values.listeners.external }}
 {{- $brokers := int .Values.brokers.replicas }}
@@ -34,6 +35,15 @@
 {{- end }}
 {{- if and .Values.acls.superUsers (not .Values.acls.enabled) }}
 {{- $problems = append $problems "acls.superUsers is set, but without acls.enabled every client may do everything" }}
+{{- end }}
+
+{{- /* Only if the cluster secret is visible. Another tool may still be creating the Secrets that the user has named. */}}
+{{- if and (eq .Values.security "secured") (lookup "v1" "Secret" .Release.Namespace (.Values.clusterSecretName | default .Release.Name)) }}
+{{- range $suffix, $name := dict "control-tls" .Values.controllers.tlsSecretName "metrics" .Values.metricsSecretName }}
+{{- if and (eq $name (printf "%s-%s" $.Release.Name $suffix)) (not (lookup "v1" "Secret" $.Release.Namespace $name)) }}
+{{- $problems = append $problems (printf "the Secret %s is missing: see `millrace setup --kubernetes`, or set security to `manual`" $name) }}
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{- if $external.enabled }}
@@ -107,6 +117,9 @@
 
 {{- /* The chart's flags and variables would override these settings without a warning. */}}
 {{- $common := list "id" "listen" "advertise" "metrics" "data" "secret_file" "tls_cert" "tls_key" "tls_ca" }}
+{{- if .Values.metricsSecretName }}
+{{- $common = concat $common (list "metrics_tls" "metrics_token_file") }}
+{{- end }}
 {{- $ofBrokers := list "controllers" "tail_dir" "listeners" "advertised_listeners" "listener_security_protocol_map"
   "inter_broker_listener_name" "security_inter_broker_protocol" "ssl_keystore_location" "ssl_key_location" "ssl_truststore_location"
   "ssl_client_auth" "sasl_enabled_mechanisms" "authorizer_class_name" "super_users" }}
