@@ -372,19 +372,15 @@ tests:
       - {series: 'millrace_group_expiring_records{consumergroup="slow",topic="t",cluster="bad",instance="1"}', values: 900x30}
       - {series: 'millrace_group_expiring_records{consumergroup="replay",topic="t",cluster="good",instance="1"}', values: 900-20x30}
       - {series: 'millrace_group_expiring_records{consumergroup="idle",topic="t",cluster="good",instance="1"}', values: 0x30}
+      - {series: 'millrace_group_expiring_records{consumergroup="stuck",topic="t",cluster="deleting"}', values: 10+10x11 10+10x11 10+10x11}
+      - {series: 'millrace_group_oldest_unread_offset{consumergroup="stuck",topic="t",cluster="deleting"}', values: 7x35}
     alert_rule_test:
       - {eval_time: 14m, alertname: MillraceUnreadRecordsExpiring, exp_alerts: []}
     promql_expr_test:
-      - expr: count by (alertname, consumergroup) (ALERTS{alertstate="firing"})
+      - expr: count by (alertname, consumergroup) (ALERTS{alertstate="firing",cluster!="deleting"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceUnreadRecordsExpiring",consumergroup="slow"}', value: 1}]
-  - name: MillraceUnreadRecordsExpiring while retention deletes them
-    interval: 1m
-    input_series:
-      - {series: 'millrace_group_expiring_records{consumergroup="stuck",topic="t",cluster="bad"}', values: 0+10x11 0+10x11 0+10x11}
-      - {series: 'millrace_group_oldest_unread_offset{consumergroup="stuck",topic="t",cluster="bad"}', values: 7x35}
-    promql_expr_test:
-      - expr: count by (consumergroup) (ALERTS{alertname="MillraceUnreadRecordsExpiring",alertstate="firing"})
+      - expr: count by (consumergroup) (ALERTS{alertname="MillraceUnreadRecordsExpiring",alertstate="firing",cluster="deleting"})
         eval_time: 35m
         exp_samples: [{labels: '{consumergroup="stuck"}', value: 1}]
   - name: MillraceGroupMetricsOmitted

@@ -325,10 +325,11 @@ def test_the_defaults_of_the_chart_open_nothing_without_credentials(engine, tmp_
     admin = with_variables(broker.box, MILLRACE_CLIENT_PROFILE="/var/lib/millrace-admin/profile.toml")
     produce(admin)
     assert consume(admin) == RECORDS
-    admin.output("millrace", "status", "--wait")
+    broker.box.output("millrace", "status", "--wait")
 
     assert broker.box.run("kcat", "-L", "-m", 2, "-b", "millrace:9092").returncode != 0
-    assert broker.box.run("env", "-u", "MILLRACE_TLS_CERT", "-u", "MILLRACE_TLS_KEY", "-u", "MILLRACE_TLS_CA", "millrace", "status").returncode
+    without_tls = [f"--unset=MILLRACE_TLS_{it}" for it in ("CERT", "KEY", "CA")]
+    assert "the peer uses TLS" in broker.box.run("env", *without_tls, "millrace", "status").stderr
     # As the ServiceMonitor scrapes.
     name = "millrace-controller-1.millrace-controller"
     scrape = ["curl", "-f", "--cacert", "/var/lib/millrace-control-tls/ca.crt", "--connect-to", "::127.0.0.1:", f"https://{name}:10092/metrics"]

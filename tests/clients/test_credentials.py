@@ -120,6 +120,7 @@ def test_a_host_that_keeps_the_old_secret_receives_nothing_more(hosts, tmp_path)
     hosts.configure("backup.interval.ms=3600000")
     load = Load(hosts, "orders", idempotent=True, pause=0.02)
     load.wait_for_more()
+    load.stop()
     # Leaders open the connections that carry the data, so the host that is left out must not lead.
     left = next(it for it in hosts.numbers if it not in {hosts.raft_leader("meta"), hosts.raft_leader("offsets")})
     others = [it for it in hosts.numbers if it != left]
@@ -130,9 +131,8 @@ def test_a_host_that_keeps_the_old_secret_receives_nothing_more(hosts, tmp_path)
     for step, texts in enumerate([(old, new), (new, old), (new,)], 1):
         hosts.give_secrets(*texts, hosts=others)
         wait_until(lambda step=step: reloads() == [step] * 4, "the reloads")
+    wait_until(lambda: any("fenced" in it for it in hosts.report()["problems"]), "the fence", every=0.3)
     producer = Producer({"bootstrap.servers": ",".join(hosts.listen_address("broker", it) for it in others), "log_level": 0})
-    wait_until(lambda: left not in producer.list_topics(timeout=30).brokers, "the fence", every=0.3)
-    load.stop()
     wait_until(lambda: hosts.execute("controller", "user", "create", "newcomer", stdin="a long password").returncode == 0, "the user")
 
     def holders(text):

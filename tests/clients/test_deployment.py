@@ -124,8 +124,8 @@ def deployment(tmp_path, request):
 def check_installed_files(host):
     assert host.run("systemd-analyze verify millrace-broker.service millrace-controller.service run-millrace.mount 2>&1") == ""
     host.run("! systemctl is-active millrace-broker millrace-controller")
-    for program in ("millrace", "millrace-broker", "millrace-controller", "millrace-bench"):
-        host.run(f"test -s /usr/share/man/man1/{program}.1.gz")
+    for name in ("millrace", "millrace-broker", "millrace-controller", "millrace-bench"):
+        host.run(f"test -s /usr/share/man/man1/{name}.1.gz")
     assert "complete " in host.run("source /usr/share/bash-completion/completions/millrace && complete -p millrace")
     notices = host.run("cat /usr/share/doc/millrace/THIRD-PARTY-NOTICES")
     assert re.search(r"^openraft \S+: ", notices, flags=re.MULTILINE) and "Permission is hereby granted" in notices

@@ -152,11 +152,11 @@ mod tests {
 
     #[test]
     fn a_step_has_ended_only_when_every_server_has_reported_it() {
-        assert_eq!(warning("a", &[Some("a"), None]), None);
-        for servers in [[Some("a"); 2], [Some("ab"), None], [Some("ab"), Some("ba")]] {
-            assert_eq!(warning("ab", &servers).unwrap(), "secrets differ");
+        assert_eq!(warning("1", &[Some("1"), None]), None);
+        for servers in [[Some("1"); 2], [Some("12"), None], [Some("12"), Some("21")]] {
+            assert_eq!(warning("12", &servers).unwrap(), "secrets differ");
         }
-        assert_eq!(warning("ab", &[Some("ab"); 2]).unwrap(), "two secrets");
-        assert_eq!(warning("b", &[Some("ba"); 2]).unwrap(), "secrets differ");
+        assert_eq!(warning("12", &[Some("12"); 2]).unwrap(), "two secrets");
+        assert_eq!(warning("2", &[Some("21"); 2]).unwrap(), "secrets differ");
     }
 }
