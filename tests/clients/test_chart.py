@@ -60,6 +60,17 @@ def test_an_upgrade_that_cannot_see_the_cluster_does_not_guess_its_security():
     assert done.returncode != 0 and "set security to" in done.stderr
 
 
+@pytest.mark.parametrize(
+    ("values", "problem"),
+    [
+        ("listeners: {internal: {protocol: PLAINTEXT}}\nacls: {enabled: false}", "open to every client"),
+        ("sasl: {admin: {username: root}}", "that of the user admin"),
+    ],
+)
+def test_values_that_contradict_a_secured_release_are_refused(values, problem):
+    assert problem in chart.helm("template", "millrace", CHART, values=values, security="").stderr
+
+
 def test_a_secured_release_takes_named_secrets_and_gives_prometheus_the_token():
     values = "controllers: {tlsSecretName: own}\nnetworkPolicy: {enabled: false}\nserviceMonitor: {enabled: true}"
     objects = chart.render(values, security="")

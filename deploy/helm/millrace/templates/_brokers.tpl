@@ -42,7 +42,7 @@ replicating during a rolling update that adds or removes the external listener.
 {{- end }}
 - {{ printf "--super-users=%s" (join ";" $users) | toJson }}
 {{- end }}
-{{- if and (eq .Values.security "secured") (not (hasKey .Values.brokers.config "allow_quorum_changes")) }}
+{{- if and (eq .Values.security "secured") (not (regexMatch "allow.quorum.changes" (keys .Values.brokers.config | join " "))) }}
 - --allow-quorum-changes=false
 {{- end }}
 {{- include "millrace.tieredFlags" . }}

@@ -3,8 +3,9 @@
 {{- $values := .Values }}
 {{- if not $values.security }}
 {{- $installed := include "millrace.installedSecurity" . }}
-{{- if and .Release.IsUpgrade (not $installed) }}
-{{- fail "the installed cluster is not visible, as with `helm template`: set security to `secured` or `manual`, as at the install. Charts up to 0.4.0 installed `manual`" }}
+{{- $hasData := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-controller-1" .Release.Name) }}
+{{- if and (or .Release.IsUpgrade $hasData) (not $installed) }}
+{{- fail "the cluster's pods are not visible, as with `helm template` or after an uninstall: set security to `secured` or `manual`, as at the install. Charts up to 0.4.0 installed `manual`" }}
 {{- end }}
 {{- $_ := set $values "security" ($installed | default "secured") }}
 {{- end }}

@@ -33,6 +33,12 @@
 {{- if and .Values.acls.enabled (not .Values.acls.superUsers) (not .Values.sasl.admin.passwordSecretName) }}
 {{- $problems = append $problems "acls.enabled needs a super user to create ACLs: set sasl.admin.passwordSecretName or acls.superUsers" }}
 {{- end }}
+{{- if and (eq .Values.security "secured") (eq .Values.listeners.internal.protocol "PLAINTEXT") (not .Values.acls.enabled) }}
+{{- $problems = append $problems "a PLAINTEXT internal listener without ACLs is open to every client: set security to `manual` to choose that" }}
+{{- end }}
+{{- if and (eq .Values.security "secured") (ne .Values.sasl.admin.username "admin") (eq .Values.sasl.admin.passwordSecretName (printf "%s-admin" .Release.Name)) }}
+{{- $problems = append $problems "the Secret from `millrace setup` is that of the user admin: name your own in sasl.admin.passwordSecretName" }}
+{{- end }}
 {{- if and .Values.acls.superUsers (not .Values.acls.enabled) }}
 {{- $problems = append $problems "acls.superUsers is set, but without acls.enabled every client may do everything" }}
 {{- end }}
