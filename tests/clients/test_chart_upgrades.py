@@ -161,5 +161,7 @@ def test_unsafe_changes_are_refused_even_without_hooks(release):
     release.helm("upgrade", CHART, "--no-hooks", f"--set={values}")
     # The claims keep the size of the quorum.
     release.helm("uninstall")
+    # This control plane has no garbage collector.
+    release.request("DELETE", "pods")
     assert "set security to" in release.helm("install", CHART, "--no-hooks", status=1)
     assert_refused(release, "controllers.replicas=1,security=secured", "must stay 3", subcommand="install")

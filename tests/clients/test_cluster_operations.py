@@ -194,6 +194,19 @@ def test_reassign_counts_a_partition_that_is_already_moving_once(cluster, topic)
     assert done.returncode == 0 and done.stderr.splitlines()[1].startswith(b"0 of 1 partitions moved"), done
 
 
+def test_the_topic_list_does_not_count_a_replica_that_a_move_adds(cluster, topic):
+    assert create(cluster, topic, [[1]]) == 0
+    with stopped(cluster, 3):
+        assert reassign(cluster, topic, [3]) == 0
+
+        def is_moving():
+            return len(ask(cluster, "Metadata", 12, topics=[{"name": topic}])["topics"][0]["partitions"][0]["replica_nodes"]) == 2
+
+        wait_until(is_moving, "the move")
+        listed = millrace_command.result("topic", "list", "--bootstrap", f"127.0.0.1:{cluster.port}")
+    assert {"topic": topic, "partitions": 1, "replicas": 1} in listed
+
+
 def test_reassign_gives_an_added_broker_its_share(cluster, topic):
     assert create(cluster, topic, [[1, 2]] * 6) == 0
     operate(cluster, "reassign", topic, "--brokers", "1,2,3")

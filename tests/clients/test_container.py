@@ -93,9 +93,15 @@ def test_what_exceeds_the_memory_is_logged(monkeypatch, topic):
             errors |= {it.error.code() for it in results[group].result().topic_partitions if it.error}
         assert errors == {POLICY_VIOLATION}
         assert re.search(rb"state: group \d+ has little or no room", run_operator(cluster, "status").stdout)
+
+        def start_small_groups():
+            # One address would be refused before the memory is used up.
+            for host in range(2, 102):
+                with Connection(cluster, source=f"127.0.0.{host}") as crowd:
+                    yield from (crowd.commit(f"{50 * host + number:01000}", topic, 1) for number in range(50))
+
+        assert next(filter(None, start_small_groups())) == POLICY_VIOLATION
         with Connection(cluster) as connection:
-            small = (connection.commit(f"{number:01000}", topic, 1) for number in range(5000))
-            assert next(filter(None, small)) == POLICY_VIOLATION
             await_line("controller", "new consumer groups are refused")
             assert b"new consumer groups are refused" in run_operator(cluster, "status").stdout
             assert connection.commit("0", topic, 1) == NONE

@@ -1,5 +1,6 @@
 """`millrace setup` and `millrace convert` write settings that the servers accept. test_deployment.py runs a cluster from them."""
 
+import json
 import stat
 import subprocess
 import tomllib
@@ -71,6 +72,19 @@ def test_a_host_is_added_and_certificates_are_renewed_without_other_changes(tmp_
     assert "with your own CA" in error("setup", "--renew", "--dir", directory)
     (directory / "cluster-ca.key").unlink()
     assert "cluster-ca.key is missing" in error("setup", "--renew", "--dir", directory)
+
+
+def test_renewing_the_secrets_of_a_release_changes_only_its_certificates(tmp_path):
+    def data():
+        items = json.loads((tmp_path / "secrets.json").read_text())["items"]
+        return {(it["metadata"]["name"], key, value) for it in items for key, value in it["data"].items()}
+
+    assert "no cluster to renew" in error("setup", "--kubernetes", "shop", "--renew", "--dir", tmp_path)
+    output("setup", "--kubernetes", "shop", "--dir", tmp_path)
+    before = data()
+    assert "shop/millrace" in error("setup", "--kubernetes", "other", "--dir", tmp_path)
+    output("setup", "--kubernetes", "shop", "--renew", "--dir", tmp_path)
+    assert sorted(key for _, key, _ in data() - before) == ["tls.crt", "tls.crt", "tls.key", "tls.key"]
 
 
 def test_plaintext_is_a_choice_that_stays(tmp_path):

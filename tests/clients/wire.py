@@ -200,8 +200,10 @@ class Answer:
 class Connection:
     """A raw connection. `exchange` is for requests that are answered, `is_closed` for those that must not be."""
 
-    def __init__(self, cluster, receive_buffer=None, broker=1, wait_seconds=TIMEOUT_SECONDS):
+    def __init__(self, cluster, receive_buffer=None, broker=1, wait_seconds=TIMEOUT_SECONDS, source=None):
         self.socket = socket.socket()
+        if source:
+            self.socket.bind((source, 0))
         if receive_buffer:
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, receive_buffer)
         self.socket.settimeout(wait_seconds)

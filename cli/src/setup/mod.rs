@@ -93,6 +93,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 }
 
 fn set_up_release(namespace: &str, arguments: &Arguments) -> Result<()> {
+    let is_new = Directory(arguments.dir.clone()).read("mode")?.is_none();
+    ensure!(
+        !(is_new && arguments.renew),
+        "{} has no cluster to renew; run this beside the release's directory",
+        arguments.dir.display()
+    );
     let root = Directory::create(std::path::absolute(&arguments.dir)?)?;
     let release = kubernetes::Release {
         name: &arguments.release,
@@ -102,7 +108,8 @@ fn set_up_release(namespace: &str, arguments: &Arguments) -> Result<()> {
     release.write_secrets(&root, arguments.renew)?;
     let file = root.0.join(kubernetes::FILE);
     let text = format!(
-        "wrote the chart's Secrets; to create them, run:\nkubectl apply --server-side -f {}\n",
+        "wrote the Secrets of {} cluster; to apply them, run:\nkubectl apply --server-side -f {}\n",
+        if is_new { "a new" } else { "the existing" },
         file.display()
     );
     let object = json!({"directory": root.0.to_string_lossy(), "secrets": file.to_string_lossy()});

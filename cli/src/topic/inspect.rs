@@ -6,10 +6,10 @@ use clap::Args;
 use controlplane::operator::Table;
 use kafka_client::Client;
 use kafka_client::configs::Resource;
+use monoio::time::timeout;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::time::timeout;
 
 const MOVES_TIME_MAX: Duration = Duration::from_secs(2);
 

@@ -159,7 +159,7 @@ pub(super) async fn run<I: Io>(
         // The operator is about to discard the previous secret.
         let secret = secret_id(&context);
         let wait_ms = match intervals {
-            1.. if secret != stored_secret => REQUEST_INTERVAL_MS.min(interval_ms),
+            1 if secret != stored_secret => REQUEST_INTERVAL_MS.min(interval_ms),
             1 if is_pause_unstored => REQUEST_INTERVAL_MS.min(interval_ms),
             1 => pause_ms(&context),
             _ => intervals * interval_ms,

@@ -68,11 +68,11 @@ fn a_topic_is_undeleted_and_replaced_under_a_backup() {
     assert!(counts.contains_key(&Effect::TopicReplaced));
 }
 
-/// A cut comes before the leader of an undeleted partition has written a commit marker.
+/// The seed must have an undeleted partition that lacks a marker while the backup takes cuts.
 #[test]
 fn a_transaction_that_was_committed_during_a_deletion_is_restored() {
     let kinds = Kinds::of(&[Kind::Backup, Kind::Undelete, Kind::Transactions]);
-    let counts = run_with(7_500_015, LENGTH, 3, kinds).coverage.counts();
+    let counts = run_with(7_500_001, LENGTH, 3, kinds).coverage.counts();
     assert!(counts.contains_key(&Effect::MarkerMissedWhileDeleted));
 }
 
