@@ -123,7 +123,7 @@ impl Secret {
         })
     }
 
-    /// Proves that whoever made this knows the secret and means these parts, in this order, each of known length.
+    /// The HMAC of these parts under the first secret. Each part must have a known length.
     pub(crate) fn prove(&self, parts: &[&[u8]]) -> Proof {
         self.signing_key().prove(parts)
     }

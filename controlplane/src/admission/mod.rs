@@ -65,7 +65,7 @@ impl<'a> Admission<'a> {
     pub(crate) fn note(&mut self, report: OwnerReport<'_>) {
         self.reported.insert(report);
         // The first owner stays, or any client that may read a group could take it over.
-        // An address gives way to a principal.
+        // A principal replaces an address as the owner.
         let stored = self.state.principal_of(report.subject);
         let is_free = stored.is_none_or(|it| is_address(it) && !is_address(report.principal));
         if self.state.has(report.subject) && is_free {
