@@ -1,13 +1,9 @@
-//! Compresses and decompresses whole batches, for the load generator and the command.
+//! Compresses whole batches, for the load generator and the command.
 
 use std::borrow::Cow;
 
-use anyhow::{Context, Result};
-use compression::Decoder;
-use wire::{Batch, Compression};
-
-/// More than any batch of this program holds; a damaged one may claim anything.
-const RECORD_BYTES_MAX: usize = 1 << 30;
+use anyhow::Result;
+use wire::Compression;
 
 /// `--compression`
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -39,25 +35,10 @@ pub fn compress(compression: Compression, records: &[u8]) -> Result<Cow<'_, [u8]
     })
 }
 
-/// The records of a batch, in one piece.
-pub fn records<'a>(batch: &Batch<'a>) -> Result<Cow<'a, [u8]>> {
-    let payload = batch
-        .records
-        .contiguous()
-        .context("internal error: the batch is not contiguous in memory")?;
-    let records = match batch.header.attributes.compression()? {
-        Compression::None => return Ok(Cow::Borrowed(payload)),
-        // A batch that compaction has emptied may name a codec and have no payload.
-        _ if payload.is_empty() && batch.header.records_count == 0 => Ok(Vec::new()),
-        codec => Decoder::new(codec, payload, RECORD_BYTES_MAX)
-            .and_then(|decoder| decoder.into_vec(RECORD_BYTES_MAX)),
-    };
-    Ok(Cow::Owned(records.context("cannot decompress the batch")?))
-}
-
 #[cfg(test)]
 mod tests {
-    use wire::{BatchBuilder, RecordIter, Records};
+    use kafka_client::records::decompress;
+    use wire::{Batch, BatchBuilder, RecordIter, Records};
 
     use super::*;
     use crate::filler::Filler;
@@ -90,7 +71,7 @@ mod tests {
             let batch = Batch::first(&Records::from_slice(&bytes)).unwrap();
             assert_eq!(batch.validate().err(), None, "{codec:?}");
             assert_eq!(batch.header.attributes.compression(), Ok(compression));
-            let found = records(&batch).unwrap();
+            let found = decompress(&batch).unwrap();
             assert!(*found == *builder.records(), "{codec:?}");
             assert_eq!(RecordIter::new(&found).count(), 300);
             assert!(codec == Codec::None || payload.len() < builder.records().len());

@@ -10,7 +10,6 @@ use wire::{Batch, RecordIter};
 
 use crate::bounds;
 use crate::clock::now;
-use crate::codec;
 use crate::fetch::{FetchLimits, Fetched, Fetcher};
 use crate::run::{Run, latency_histogram};
 use crate::shares::Share;
@@ -130,7 +129,7 @@ impl Follower {
 
 /// Counts the latencies of a batch's records and returns how many there are. Records of others are passed over.
 fn count_batch(batch: &Batch<'_>, delivery: &Delivery<'_>) -> Result<u64> {
-    let records = codec::records(batch)?;
+    let records = kafka_client::records::decompress(batch)?;
     // By now all records of the batch are here.
     let at_ns = delivery.run.elapsed_ns();
     let mut latency_us = delivery.latency_us.borrow_mut();

@@ -5,7 +5,6 @@ use std::collections::HashMap;
 use anyhow::{Context, Result, bail, ensure};
 use wire::{Batch, RecordIter};
 
-use crate::codec;
 use crate::stamp::Stamp;
 
 #[derive(Debug, Default)]
@@ -61,7 +60,7 @@ impl Verifier {
 
 /// Reads the whole batch, because a damaged payload may fail at its end only.
 fn first_stamp(batch: &Batch<'_>) -> Result<Stamp> {
-    let records = codec::records(batch)?;
+    let records = kafka_client::records::decompress(batch)?;
     let mut walk = RecordIter::new(&records);
     let first = walk.next().context("the batch has no records")??;
     let value = first.value.unwrap_or_default();

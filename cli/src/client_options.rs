@@ -71,6 +71,10 @@ impl ClientOptions {
         }
     }
 
+    pub(crate) fn brokers(&self) -> Result<Brokers> {
+        self.brokers.load()
+    }
+
     /// Connects and runs a command.
     pub(crate) fn run(
         self,

@@ -24,6 +24,8 @@ mod password;
 mod profile;
 pub mod program;
 mod quota;
+mod registry_server;
+mod schema;
 pub mod server_args;
 mod server_process;
 mod setup;

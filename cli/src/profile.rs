@@ -15,8 +15,9 @@ use std::path::{Path, PathBuf};
 pub(crate) const BOOTSTRAP: &str = "bootstrap";
 pub(crate) const CONTROLLERS: &str = "controllers";
 pub(crate) const COMMAND_CONFIG: &str = "command_config";
-/// Each is the id of a flag. The first two are lists of addresses, and the others are paths.
-pub(crate) const KEYS: [&str; 7] = [
+pub(crate) const REGISTRY: &str = "registry";
+/// Each is the id of a flag: two lists of addresses, then paths, and last a URL.
+pub(crate) const KEYS: [&str; 8] = [
     BOOTSTRAP,
     CONTROLLERS,
     COMMAND_CONFIG,
@@ -24,6 +25,7 @@ pub(crate) const KEYS: [&str; 7] = [
     "tls_cert",
     "tls_key",
     "tls_ca",
+    REGISTRY,
 ];
 /// With any of these flags, the current profile could belong to another cluster.
 const CLUSTER_KEYS: usize = 3;
@@ -83,7 +85,7 @@ impl Profile {
                 position < 2 || !text.trim().is_empty(),
                 "`{name}` is empty; give it a path, or remove the line"
             );
-            if position >= 2 && !text.starts_with('~') {
+            if position >= 2 && KEYS[position] != REGISTRY && !text.starts_with('~') {
                 text = path.with_file_name("").join(text).display().to_string();
             }
             profile.values.insert(KEYS[position], text);
@@ -193,6 +195,9 @@ pub(crate) struct Create {
     /// The CA of the controllers' certificates
     #[arg(long = "tls-ca", value_name = "FILE", value_parser = parse::path())]
     ca: Option<PathBuf>,
+    /// The cluster's schema registry
+    #[arg(long = "registry", value_name = "URL")]
+    registry_url: Option<String>,
     /// Replace a profile of this name
     #[arg(long)]
     replace: bool,
@@ -269,6 +274,14 @@ fn create(options: &Create) -> Result<()> {
             .map_err(anyhow::Error::msg)
             .context("--controllers")?;
         profile.set("controllers", text);
+    }
+    if let Some(text) = &options.registry_url {
+        let url = crate::schema::parse_url(text).context("--registry")?;
+        ensure!(
+            url.password().is_none(),
+            "a profile holds no password; use --command-config"
+        );
+        profile.set(REGISTRY, text);
     }
     let files = [
         &options.properties,

@@ -5,8 +5,8 @@ use crate::output::{self, StdoutClosed};
 use crate::server_args::convert;
 use crate::target::Sources;
 use crate::{
-    acl, clients, cluster, dev, generate, group, log_level, partition, profile, quota, setup,
-    support_bundle, top, topic, transaction, user,
+    acl, clients, cluster, dev, generate, group, log_level, partition, profile, quota,
+    registry_server, schema, setup, support_bundle, top, topic, transaction, user,
 };
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -44,6 +44,12 @@ enum Command {
     /// Inspect and manage consumer groups
     #[command(alias = "groups")]
     Group(group::Arguments),
+    /// Manage the schemas of a schema registry
+    #[command(alias = "schemas")]
+    Schema(schema::Arguments),
+    /// Run a schema registry
+    #[command(subcommand)]
+    Registry(registry_server::Command),
     /// Elect leaders, and move single partitions
     #[command(alias = "partitions")]
     Partition(partition::Arguments),
@@ -128,6 +134,8 @@ fn run(cli: Cli, sources: &Sources) -> anyhow::Result<ExitCode> {
     let result = match cli.command {
         Command::Controllers(command) => return commands::run(*command, sources),
         Command::Partition(arguments) => partition::run(arguments, sources),
+        Command::Schema(arguments) => schema::run(&arguments, sources),
+        Command::Registry(command) => registry_server::run(command, sources),
         Command::Txn(arguments) => transaction::run(arguments, sources),
         Command::Clients(arguments) => clients::run(arguments, sources),
         Command::Top(arguments) => top::run(arguments, sources),

@@ -17,7 +17,7 @@ use control_api::secured::Credentials;
 use process_support::logging::LogFormat;
 use process_support::parse;
 use process_support::printable::Printable;
-use process_support::scrapers::Protection;
+use process_support::scrapers::{Protection, TokenCheck};
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -80,15 +80,21 @@ impl MonitoringArgs {
                 .context("cannot start a thread")?;
             protection.tls = Some(Box::new(move || tls.anonymous_server()));
         }
-        if let Some(path) = &self.metrics_token_file {
-            let token = Secret::load(Some(path)).map_err(anyhow::Error::msg);
-            let token = token.context("--metrics-token-file")?;
-            (token.reload_in_background(Replacement::AtOnce)).context("cannot start a thread")?;
-            protection.token = Some(Box::new(move |it| token.accepts_token(it)));
-        }
+        protection.token = metrics_token(self.metrics_token_file.as_deref())?;
         protection.install();
         Ok(())
     }
+}
+
+/// For `--metrics-token-file`.
+pub(crate) fn metrics_token(path: Option<&Path>) -> anyhow::Result<Option<TokenCheck>> {
+    if path.is_none() {
+        return Ok(None);
+    }
+    let token = Secret::load(path).map_err(anyhow::Error::msg);
+    let token = token.context("--metrics-token-file")?;
+    (token.reload_in_background(Replacement::AtOnce)).context("cannot start a thread")?;
+    Ok(Some(Box::new(move |it| token.accepts_token(it))))
 }
 
 /// A value from the TOML file that is in effect.

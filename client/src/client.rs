@@ -52,10 +52,15 @@ pub enum Coordinator<'a> {
 impl Client {
     /// Fails at once if no bootstrap broker is reachable.
     pub async fn connect(bootstrap: Vec<String>, settings: Arc<Settings>) -> Result<Self> {
-        let mut client = Client::over(Box::new(Monoio), bootstrap, settings);
+        let mut client = Client::unconnected(bootstrap, settings);
         client.retries = true;
         client.any_broker().await?;
         Ok(client)
+    }
+
+    /// It connects on its first request, and leaves retries to the caller.
+    pub fn unconnected(bootstrap: Vec<String>, settings: Arc<Settings>) -> Self {
+        Client::over(Box::new(Monoio), bootstrap, settings)
     }
 
     /// A client for another event loop. It connects on its first request, and leaves retries to the caller.
@@ -74,7 +79,7 @@ impl Client {
     }
 
     /// The address of a reachable broker. The error names every address that was tried.
-    async fn any_broker(&mut self) -> Result<String> {
+    pub(crate) async fn any_broker(&mut self) -> Result<String> {
         let mut addresses = self.addresses.clone();
         addresses.sort_by_key(|address| !self.connections.get_mut().contains_key(address));
         let mut failure: Option<anyhow::Error> = None;

@@ -179,7 +179,7 @@ pub fn code_of(error: &anyhow::Error) -> Option<ErrorCode> {
     ErrorCode::from_i16(error.downcast_ref::<Refusal>()?.0)
 }
 
-pub(crate) fn is_retriable(error: &anyhow::Error) -> bool {
+pub fn is_retriable(error: &anyhow::Error) -> bool {
     error.is::<Unreachable>()
         || matches!(
             code_of(error),

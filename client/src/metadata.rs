@@ -1,10 +1,11 @@
-//! Brokers, topics and partition leaders, and the deletion of topics. Asking for a topic never creates it.
+//! Brokers, topics and partition leaders, and the creation and deletion of topics. Asking for a topic never creates it.
 
 use crate::error::{Refusal, check, name_permission};
 use crate::offsets::TopicPartition;
 use crate::{Client, REQUEST_TIMEOUT_MS, address_of};
 use anyhow::{Context, Result, bail};
 use std::collections::{BTreeMap, BTreeSet};
+use wire::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use wire::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponsePartition,
 };
@@ -130,6 +131,37 @@ impl Client {
             found.extend(chosen.map(|index| ((*topic).to_owned(), *index)));
         }
         Ok(found.into_iter().collect())
+    }
+
+    /// -1 is the cluster's default for either number.
+    pub async fn create_topic(
+        &mut self,
+        name: &str,
+        partitions: i32,
+        replicas: i16,
+        configs: &[(&str, &str)],
+    ) -> Result<()> {
+        let configs = Vec::from_iter(configs.iter().map(|&(name, value)| CreatableTopicConfig {
+            name,
+            value: Some(value),
+        }));
+        let topics = [CreatableTopic {
+            name,
+            num_partitions: partitions,
+            replication_factor: replicas,
+            assignments: Array::default(),
+            configs: Array::from(&configs),
+        }];
+        let request = CreateTopicsRequest {
+            topics: Array::from(&topics),
+            timeout_ms: REQUEST_TIMEOUT_MS,
+            validate_only: false,
+        };
+        let response = self.call_any(&request, |response| {
+            let mut results = response.topics.iter();
+            results.try_for_each(|result| check(result.error_code, result.error_message))
+        });
+        response.await
     }
 
     pub async fn delete_topic(&mut self, name: &str) -> Result<()> {

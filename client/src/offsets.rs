@@ -50,6 +50,27 @@ impl Client {
         self.find_offsets(partitions, LATEST, READ_COMMITTED).await
     }
 
+    /// As one broker sees it. It is an error if that does not lead the partition.
+    pub async fn offset_on(
+        &mut self,
+        leader: &str,
+        (topic, index): (&str, i32),
+        timestamp: i64,
+        isolation_level: i8,
+    ) -> Result<i64> {
+        let partition = ListOffsetsPartition {
+            partition_index: index,
+            timestamp,
+            ..Default::default()
+        };
+        let topics = ByTopic::from([(topic, vec![partition])]);
+        let offsets = list_offsets(self, leader, &topics, isolation_level).await?;
+        offsets
+            .into_values()
+            .next()
+            .context("the response has no offset")
+    }
+
     async fn find_offsets(
         &mut self,
         partitions: &[TopicPartition],

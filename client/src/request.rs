@@ -52,6 +52,7 @@ impl BatchedOffsetFetch<'_> {
 }
 
 requests! {
+    AddPartitionsToTxn 3: m::AddPartitionsToTxnRequest<'_> => m::AddPartitionsToTxnResponse<'a>;
     AlterClientQuotas 1: m::AlterClientQuotasRequest<'_> => m::AlterClientQuotasResponse<'a>;
     AlterPartitionReassignments 0: m::AlterPartitionReassignmentsRequest<'_> => m::AlterPartitionReassignmentsResponse<'a>;
     AlterShareGroupOffsets 0: m::AlterShareGroupOffsetsRequest<'_> => m::AlterShareGroupOffsetsResponse<'a>;
@@ -78,6 +79,7 @@ requests! {
     DescribeTransactions 0: m::DescribeTransactionsRequest<'_> => m::DescribeTransactionsResponse<'a>;
     DescribeUserScramCredentials 0: m::DescribeUserScramCredentialsRequest<'_> => m::DescribeUserScramCredentialsResponse<'a>;
     ElectLeaders 2: m::ElectLeadersRequest<'_> => m::ElectLeadersResponse<'a>;
+    EndTxn 3: m::EndTxnRequest<'_> => m::EndTxnResponse;
     Fetch 12: m::FetchRequest<'_> => m::FetchResponse<'a>;
     FindCoordinator 3: m::FindCoordinatorRequest<'_> => m::FindCoordinatorResponse<'a>;
     IncrementalAlterConfigs 1: m::IncrementalAlterConfigsRequest<'_> => m::IncrementalAlterConfigsResponse<'a>;

@@ -50,6 +50,34 @@ impl Login {
         )
     }
 
+    /// The mechanisms with which another user may have a password, this one's first.
+    pub(crate) fn for_user(&self, user: &str, password: &str) -> [Login; 2] {
+        let password = Password {
+            user: user.to_owned(),
+            password: password.to_owned(),
+        };
+        let scram = |mechanism| Login::Scram(mechanism, password.clone());
+        match self {
+            Login::Plain(_) => [
+                Login::Plain(password.clone()),
+                scram(ScramMechanism::Sha512),
+            ],
+            Login::Scram(ScramMechanism::Sha256, _) => {
+                [ScramMechanism::Sha256, ScramMechanism::Sha512].map(scram)
+            }
+            Login::Scram(ScramMechanism::Sha512, _) | Login::Bearer(_) => {
+                [ScramMechanism::Sha512, ScramMechanism::Sha256].map(scram)
+            }
+        }
+    }
+
+    pub(crate) fn user_and_password(&self) -> Option<(&str, &str)> {
+        match self {
+            Login::Plain(it) | Login::Scram(_, it) => Some((&it.user, &it.password)),
+            Login::Bearer(_) => None,
+        }
+    }
+
     pub(crate) fn mechanism(&self) -> &'static str {
         match self {
             Login::Plain(_) => "PLAIN",

@@ -125,6 +125,20 @@ impl Settings {
         self.login.is_some()
     }
 
+    pub fn user_and_password(&self) -> Option<(&str, &str)> {
+        self.login.as_ref()?.user_and_password()
+    }
+
+    /// These settings with another user's login, once for each mechanism to try. Empty without SASL.
+    pub fn as_user(&self, user: &str, password: &str) -> impl Iterator<Item = Settings> {
+        let logins = self.login.iter().flat_map(|it| it.for_user(user, password));
+        logins.map(|login| Settings {
+            tls: self.tls.clone(),
+            login: Some(login),
+            ..Settings::default()
+        })
+    }
+
     /// `None` without TLS.
     pub fn tls_config(&self) -> Option<Arc<ClientConfig>> {
         self.tls.clone()

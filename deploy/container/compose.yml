@@ -1,4 +1,4 @@
-# Three brokers, three controllers and Prometheus on one host. Build the image first: see docs/deploy/kubernetes.md.
+# Three brokers, three controllers, a schema registry and Prometheus on one host. Build the image first: see docs/deploy/kubernetes.md.
 # Clients on the host connect to 127.0.0.1:9092, and clients in this network to broker-1:19092.
 name: millrace
 
@@ -112,6 +112,20 @@ services:
     command: [millrace-broker, --id=3, "--advertised-listeners=INTERNAL://broker-3:19092,HOST://127.0.0.1:9094"]
     ports: ["127.0.0.1:9094:9092"]
     volumes: ["broker-3:/var/lib/millrace", "secret:/var/lib/millrace-secret:ro"]
+
+  registry:
+    <<: *common
+    restart: unless-stopped
+    mem_limit: 512m
+    environment:
+      MILLRACE_BOOTSTRAP: broker-1:19092,broker-2:19092,broker-3:19092
+    command: [millrace, registry, serve, "--listen=0.0.0.0:8081"]
+    ports: ["127.0.0.1:8081:8081"]
+    volumes: []
+    healthcheck:
+      test: [CMD, curl, -fsS, "http://127.0.0.1:8081/readyz"]
+      interval: 5s
+      start_period: 2m
 
   prometheus:
     image: prom/prometheus:v3.5.0

@@ -18,3 +18,9 @@ scrape_configs:
       - targets: ["controller-1:11092", "controller-2:11092", "controller-3:11092"]
         labels:
           cluster: millrace
+
+  - job_name: millrace-registry
+    static_configs:
+      - targets: ["registry:8081"]
+        labels:
+          cluster: millrace

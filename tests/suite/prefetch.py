@@ -19,7 +19,7 @@ def java() -> None:
 
 
 def go() -> None:
-    for name in ("codecs", "gaps", "member", "secure", "share"):
+    for name in ("codecs", "gaps", "member", "registry", "secure", "share"):
         clients.go_program(name)
     franz.program()
 

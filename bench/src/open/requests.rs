@@ -163,7 +163,9 @@ mod tests {
         let records = partition.records.unwrap();
         let batch = Batch::first(&records).unwrap();
         assert_eq!(batch.validate().err(), None);
-        let decompressed = codec::records(&batch).unwrap().into_owned();
+        let decompressed = kafka_client::records::decompress(&batch)
+            .unwrap()
+            .into_owned();
         let sequence = batch.header.base_sequence;
         (
             header.correlation_id,

@@ -1,11 +1,11 @@
 //! Reads the committed records of one partition, for `mirror reverse` and `mirror rollback`.
 
-use crate::topic::aborted::AbortedFilter;
-use crate::topic::batches::{Fetched, read_records};
 use anyhow::{Context, Result, ensure};
 use kafka_client::Client;
 use kafka_client::error::check;
 use kafka_client::offsets::{READ_COMMITTED, TopicPartition};
+use kafka_client::records::AbortedFilter;
+use kafka_client::records::{Fetched, read_records};
 use std::collections::VecDeque;
 use std::ops::{ControlFlow, Range};
 use wire::Array;

@@ -46,7 +46,7 @@ pub(super) struct Startup<'a> {
 
 impl Startup<'_> {
     pub(super) fn start(&mut self, age: Age) -> Result<()> {
-        for member in self.cluster.members() {
+        for member in self.cluster.servers() {
             if !skip_if_removed(self.cluster, member) {
                 self.processes
                     .push(process::spawn(self.cluster, member, age)?);
@@ -64,6 +64,10 @@ impl Startup<'_> {
         // At every start, so that the printed settings work even if the user was changed or deleted.
         if self.cluster.secure {
             self.retry(create_administrator)?;
+        }
+        for member in self.cluster.members_of(Kind::Registry) {
+            let process = process::spawn(self.cluster, member, age)?;
+            self.processes.push(process);
         }
         self.retry(smoke_test)?;
         if age == Age::Existing && self.cluster.brokers > 1 {
@@ -180,7 +184,7 @@ fn ask_controllers(cluster: &Cluster, mut command: Command) -> Result<(), Failur
 }
 
 fn check_ready(cluster: &Cluster) -> Result<(), Failure> {
-    for member in cluster.members() {
+    for member in cluster.servers() {
         let is_ready = http::get(cluster.metrics_port(member), "/readyz").is_some();
         if !is_ready && !process::was_removed(cluster, member) {
             return Err((member, anyhow!("not ready within {HEALTHY_TIME_MAX:?}")));

@@ -20,6 +20,7 @@ const INTERNAL_PORT_OFFSET: u16 = 500;
 pub(super) enum Kind {
     Broker,
     Controller,
+    Registry,
 }
 
 impl Kind {
@@ -27,6 +28,7 @@ impl Kind {
         match self {
             Kind::Broker => "broker",
             Kind::Controller => "controller",
+            Kind::Registry => "registry",
         }
     }
 }
@@ -41,6 +43,11 @@ pub(super) struct Member {
 impl Member {
     pub(super) const FIRST_BROKER: Member = Member {
         kind: Kind::Broker,
+        id: 1,
+    };
+
+    pub(super) const REGISTRY: Member = Member {
+        kind: Kind::Registry,
         id: 1,
     };
 
@@ -73,6 +80,8 @@ pub(super) struct Cluster {
     pub(super) temporary: bool,
     /// The listener of `--listen` and `--advertise`.
     pub(super) external: Option<External>,
+    /// `None` without a schema registry. 0 until a free port is chosen.
+    pub(super) registry_port: Option<u16>,
     /// The directory of the server programs.
     pub(super) bin: PathBuf,
 }
@@ -92,6 +101,7 @@ impl Cluster {
             tiered: false,
             temporary: false,
             external: None,
+            registry_port: None,
             bin: PathBuf::new(),
         };
         if cluster.exists() {
@@ -155,6 +165,7 @@ impl Cluster {
                             .context("advertise")?,
                     )
                 }
+                "registry_port" => self.registry_port = Some(number(u16::MAX)?),
                 "bin" => self.bin = value.into(),
                 _ => {}
             }
@@ -181,6 +192,9 @@ impl Cluster {
         if self.temporary {
             text += "temporary=true\n";
         }
+        if let Some(port @ 1..) = self.registry_port {
+            text += &format!("registry_port={port}\n");
+        }
         if let Some(external) = &self.external {
             let advertise = external.advertised(Member::FIRST_BROKER);
             text += &format!("listen='{}'\nadvertise='{advertise}'\n", external.ip);
@@ -192,8 +206,13 @@ impl Cluster {
         self.brokers.min(REPLICAS_MAX)
     }
 
-    /// Controllers first.
+    /// The servers, and then the registry.
     pub(super) fn members(&self) -> Vec<Member> {
+        [self.servers(), self.members_of(Kind::Registry)].concat()
+    }
+
+    /// Controllers first.
+    pub(super) fn servers(&self) -> Vec<Member> {
         [Kind::Controller, Kind::Broker]
             .map(|kind| self.members_of(kind))
             .concat()
@@ -203,6 +222,7 @@ impl Cluster {
         let count = match kind {
             Kind::Broker => self.brokers,
             Kind::Controller => self.controllers,
+            Kind::Registry => self.registry_port.is_some().into(),
         };
         (1..=count).map(|id| Member { kind, id }).collect()
     }
@@ -211,6 +231,7 @@ impl Cluster {
         match member.kind {
             Kind::Broker => self.port + member.id - 1,
             Kind::Controller => self.port + 3000 + member.id - 1,
+            Kind::Registry => self.registry_port.unwrap_or(0),
         }
     }
 
@@ -218,7 +239,15 @@ impl Cluster {
         match member.kind {
             Kind::Broker => self.port + 1000 + member.id - 1,
             Kind::Controller => self.port + 2000 + member.id - 1,
+            Kind::Registry => self.listen_port(member),
         }
+    }
+
+    pub(super) fn metrics_address(&self, member: Member) -> String {
+        if member.kind == Kind::Registry {
+            return self.address(member);
+        }
+        format!("127.0.0.1:{}", self.metrics_port(member))
     }
 
     /// The port for replication and for the commands on this host, which is always on loopback.
@@ -230,6 +259,9 @@ impl Cluster {
     }
 
     pub(super) fn address(&self, member: Member) -> String {
+        if member.kind == Kind::Registry {
+            return super::registry::address(self).to_string();
+        }
         format!("127.0.0.1:{}", self.internal_port(member))
     }
 

@@ -13,11 +13,15 @@ const BROKER_MIB_MIN: usize = 128;
 /// The environment variable with one process's share of the cgroup's limit, or of that same variable. `None` if there is no limit.
 /// Without the variable, the processes of a temporary cluster get the minimum.
 pub(super) fn variable(cluster: &Cluster, kind: Kind) -> Result<Option<(&'static str, String)>> {
+    // It has no budgets.
+    if kind == Kind::Registry {
+        return Ok(None);
+    }
     let parse = parse::size(parse::MIB, 1..=MemoryLimit::MIB_MAX);
     let setting = std::env::var(VARIABLE).ok().map(|text| parse(&text));
     if cluster.temporary && setting.is_none() {
         let share = match kind {
-            Kind::Controller => CONTROLLER_MIB_MIN,
+            Kind::Controller | Kind::Registry => CONTROLLER_MIB_MIN,
             Kind::Broker => BROKER_MIB_MIN * usize::from(cluster.shards.unwrap_or(1)),
         };
         return Ok(Some((VARIABLE, share.to_string())));
@@ -36,7 +40,7 @@ pub(super) fn variable(cluster: &Cluster, kind: Kind) -> Result<Option<(&'static
         total.mib
     );
     let share = match kind {
-        Kind::Controller => controller,
+        Kind::Controller | Kind::Registry => controller,
         Kind::Broker => broker,
     };
     Ok(Some((VARIABLE, share.to_string())))

@@ -14,6 +14,7 @@ mod http;
 pub(crate) mod layout;
 mod memory;
 mod process;
+mod registry;
 mod security;
 mod startup;
 mod status;
@@ -139,17 +140,20 @@ fn shut_down(cluster: &Cluster) -> Result<()> {
 }
 
 fn start(target: &Target, wait: bool, format: Format) -> Result<()> {
-    let (cluster, member) = target.load()?;
+    let (mut cluster, member) = target.load()?;
     if let Some(pid) = process::running_pid(&cluster, member) {
         bail!("{member} already runs (pid {})", pid.as_raw_nonzero());
     }
-    let mut process = process::spawn(&cluster, member, Age::Existing)?;
+    let mut process = process::spawn(&mut cluster, member, Age::Existing)?;
+    if member.kind == Kind::Registry {
+        startup::write_profile(&cluster)?;
+    }
     if !wait {
         return format.print("", &outcome(&cluster, member, "started"));
     }
-    let port = cluster.metrics_port(member);
+    let address = cluster.metrics_address(member);
     let deadline = now() + START_TIME_MAX;
-    while http::get(port, "/healthz").is_none() {
+    while crate::http::get(&address, "/healthz").is_err() {
         process.check_alive(&cluster)?;
         if now() >= deadline {
             process::show_log(&cluster, member);
@@ -159,7 +163,7 @@ fn start(target: &Target, wait: bool, format: Format) -> Result<()> {
     }
     // Readiness depends on the other processes, which may be down on purpose. It is not a failure.
     let deadline = now() + READY_TIME_MAX;
-    while http::get(port, "/readyz").is_none() {
+    while crate::http::get(&address, "/readyz").is_err() {
         process.check_alive(&cluster)?;
         if now() >= deadline {
             let text = format!("{member} is alive but not ready yet\n");

@@ -1,7 +1,7 @@
 //! Starts, recognizes, signals and stops the processes of a local cluster.
 
 use super::layout::{Cluster, Kind, Member, replace_file};
-use super::{external, security, temporary};
+use super::{external, registry, security, temporary};
 use crate::output;
 use anyhow::{Context, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -10,6 +10,7 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit};
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -84,7 +85,7 @@ impl Process {
 }
 
 /// Starts a member in its own session, so that Ctrl-C reaches only this command, which stops the members in order.
-pub(super) fn spawn(cluster: &Cluster, member: Member, age: Age) -> Result<Process> {
+pub(super) fn spawn(cluster: &mut Cluster, member: Member, age: Age) -> Result<Process> {
     for name in ["pids", "logs"] {
         let directory = cluster.data.join(name);
         fs::create_dir_all(&directory)
@@ -97,11 +98,16 @@ pub(super) fn spawn(cluster: &Cluster, member: Member, age: Age) -> Result<Proce
     let log = log.with_context(|| format!("cannot open {}", path.display()))?;
     let memory = super::memory::variable(cluster, member.kind)?;
     let is_new_controller = age == Age::New && member.kind == Kind::Controller;
-    let child = command(cluster, member)
+    let input = if member.kind == Kind::Registry {
+        Stdio::from(OwnedFd::from(registry::listen(cluster)?))
+    } else {
+        Stdio::null()
+    };
+    let child = command(cluster, member)?
         .envs(memory)
         .env("MILLRACE_CONTROLLER_AUTO_INIT", "true")
         .envs(is_new_controller.then(|| (NEW_DATA_VARIABLE, cluster.data_of(member))))
-        .stdin(Stdio::null())
+        .stdin(input)
         .stdout(log.try_clone()?)
         .stderr(log)
         .spawn()
@@ -115,12 +121,17 @@ pub(super) fn spawn(cluster: &Cluster, member: Member, age: Age) -> Result<Proce
     Ok(process)
 }
 
-fn command(cluster: &Cluster, member: Member) -> Command {
+fn command(cluster: &Cluster, member: Member) -> Result<Command> {
     let (id, address) = (member.id.to_string(), cluster.address(member));
     let mut command = Command::new("setsid");
-    command.arg(cluster.program(member.kind));
     match member.kind {
+        Kind::Registry => {
+            command.arg(std::env::current_exe().context("cannot locate this program")?);
+            registry::configure(cluster, &mut command);
+            return Ok(command);
+        }
         Kind::Broker => {
+            command.arg(cluster.program(member.kind));
             command.args(["--id", &id]);
             if cluster.tiered {
                 command.arg("--tiered-store").arg(cluster.object_store());
@@ -138,17 +149,17 @@ fn command(cluster: &Cluster, member: Member) -> Command {
             }
         }
         Kind::Controller => {
+            command.arg(cluster.program(member.kind));
             let peer = |peer: Member| format!("{}={}", peer.id, cluster.address(peer));
             let peers = cluster.members_of(Kind::Controller).into_iter().map(peer);
             command.args(["serve", "--id", &id, "--listen", &address]);
             command.args(["--peers", &peers.collect::<Vec<_>>().join(",")]);
         }
     }
-    let metrics = format!("127.0.0.1:{}", cluster.metrics_port(member));
     command.arg("--secret-file").arg(cluster.secret_file());
-    command.args(["--metrics", &metrics]);
+    command.args(["--metrics", &cluster.metrics_address(member)]);
     command.arg("--data").arg(cluster.data_of(member));
-    command
+    Ok(command)
 }
 
 fn create_secret(cluster: &Cluster) -> Result<()> {
@@ -196,8 +207,9 @@ fn is_exiting(cluster: &Cluster, member: Member) -> bool {
     command_line.is_empty() && !status.contains("\nThreads:\t1\n")
 }
 
+/// A registry without its servers does not count.
 pub(super) fn any_running(cluster: &Cluster) -> bool {
-    let mut members = cluster.members().into_iter();
+    let mut members = cluster.servers().into_iter();
     members.any(|member| running_pid(cluster, member).is_some())
 }
 
@@ -225,8 +237,18 @@ pub(super) fn wait_for_exit(cluster: &Cluster, member: Member) -> bool {
     true
 }
 
+/// It has no data, so it needs no clean shutdown.
+pub(super) fn stop_registry(cluster: &Cluster) -> Result<()> {
+    for member in cluster.members_of(Kind::Registry) {
+        signal(cluster, member, Signal::KILL)?;
+        ensure!(wait_for_exit(cluster, member), "{member} has not exited");
+    }
+    Ok(())
+}
+
 /// Stops the brokers first, because a controlled shutdown needs the controllers. Fails if a process had to be killed.
 pub(super) fn stop_all(cluster: &Cluster) -> Result<()> {
+    stop_registry(cluster)?;
     let mut killed = Vec::new();
     for kind in [Kind::Broker, Kind::Controller] {
         for member in cluster.members_of(kind) {

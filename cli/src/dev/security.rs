@@ -18,7 +18,7 @@ pub(super) const JAVA_FILE: &str = "client.properties";
 const LIBRDKAFKA_FILE: &str = "librdkafka.properties";
 const CA_FILE: &str = "ca.pem";
 /// The key and the certificate that all brokers share.
-const KEYSTORE_FILE: &str = "broker.pem";
+pub(super) const KEYSTORE_FILE: &str = "broker.pem";
 const LOOPBACK_NAMES: [&str; 2] = ["localhost", "127.0.0.1"];
 /// The certificate's other names, one on each line.
 const NAMES_FILE: &str = "broker.names";

@@ -7,7 +7,7 @@ use super::process::{self, Age};
 use super::stop_request::StopRequest;
 use super::supervisor::Supervisor;
 use super::temporary::{self, Workspace};
-use super::{http, security, status_line};
+use super::{http, registry, security, status_line};
 use crate::output::{self, Format};
 use crate::profile::{self, Profile};
 use anyhow::{Context, Result, bail, ensure};
@@ -49,6 +49,13 @@ pub(super) struct Options {
     /// Give the brokers an object store for tiered topics: the directory `objects` in --data
     #[arg(long)]
     tiered: bool,
+    /// Start no schema registry
+    #[arg(long, env = "MILLRACE_DEV_NO_REGISTRY", value_parser = BoolishValueParser::new())]
+    no_registry: bool,
+    /// The schema registry's port. If it is in use, the registry gets a free one [default: 8081,
+    /// or a free one with --temporary]
+    #[arg(long, value_name = "PORT")]
+    registry_port: Option<u16>,
     /// The first broker's port. Broker metrics start at P+1000, controller metrics at P+2000 and controllers at P+3000. With --listen or --advertise, replication starts at P+500 [default: 9092]
     #[arg(long, value_name = "P", value_parser = value_parser!(u16).range(1..=i64::from(PORT_MAX)))]
     port: Option<u16>,
@@ -119,6 +126,8 @@ fn run_cluster(
         true => Age::Existing,
         false => Age::New,
     };
+    // It may have outlived its servers.
+    process::stop_registry(&cluster)?;
     options.apply(&mut cluster)?;
     prepare(&cluster)?;
     let mut supervisor = options.supervise.then(|| Supervisor::new(&cluster));
@@ -162,6 +171,8 @@ fn run_cluster(
             supervisor.copy_logs(&cluster);
         }
         supervised.and(stopped)?;
+    } else {
+        process::stop_registry(&cluster)?;
     }
     ensure!(!has_crashed, "all servers of the cluster have ended");
     ensure!(
@@ -215,6 +226,7 @@ fn announce(cluster: &Cluster, format: Format) -> Result<()> {
     if format == Format::Json {
         let json = json!({
             "bootstrap": bootstrap,
+            "registry": registry::client_url(cluster),
             "port": cluster.port,
             "controllers": cluster.controller_addresses(),
             "data": cluster.data.to_string_lossy(),
@@ -224,6 +236,9 @@ fn announce(cluster: &Cluster, format: Format) -> Result<()> {
         return output::write(printable_lines(&format!("{json}\n")).as_bytes());
     }
     let mut text = format!("bootstrap: {bootstrap}\n");
+    if let Some(url) = registry::client_url(cluster) {
+        text += &format!("registry: {url}\n");
+    }
     if cluster.temporary {
         text += &format!("data: {}\n", quoted(&cluster.data));
     }
@@ -265,6 +280,13 @@ impl Options {
         cluster.controllers = self.controllers.unwrap_or(cluster.controllers);
         cluster.brokers = self.brokers.unwrap_or(cluster.brokers);
         cluster.shards = self.shards.or(cluster.shards);
+        let default_port = if cluster.temporary {
+            0
+        } else {
+            registry::DEFAULT_PORT
+        };
+        cluster.registry_port =
+            (!self.no_registry).then(|| self.registry_port.unwrap_or(default_port));
         let listen = self.listen.as_ref().and_then(Option::as_ref);
         let advertise = self.advertise.as_ref().and_then(Option::as_ref);
         cluster.external = External::plan(listen, advertise, cluster)?;
@@ -288,7 +310,7 @@ impl Options {
 }
 
 /// Its paths are relative, so the directory can be moved.
-fn write_profile(cluster: &Cluster) -> Result<()> {
+pub(super) fn write_profile(cluster: &Cluster) -> Result<()> {
     let mut profile = Profile::default();
     let brokers = cluster.members_of(Kind::Broker).into_iter();
     let brokers: Vec<_> = brokers.map(|it| cluster.address(it)).collect();
@@ -300,6 +322,9 @@ fn write_profile(cluster: &Cluster) -> Result<()> {
         .map(|it| cluster.address(it))
         .collect();
     profile.set("controllers", controllers.join(","));
+    if let Some(url) = registry::local_url(cluster) {
+        profile.set(profile::REGISTRY, url);
+    }
     let relative = |path: PathBuf| {
         Ok::<_, anyhow::Error>(path.strip_prefix(&cluster.data)?.display().to_string())
     };
@@ -331,7 +356,7 @@ fn lock(cluster: &Cluster) -> Result<File> {
 
 /// Another program on one of the ports could pass the health checks in place of ours.
 fn check_ports(cluster: &Cluster) -> Result<()> {
-    for member in cluster.members() {
+    for member in cluster.servers() {
         for port in [cluster.internal_port(member), cluster.metrics_port(member)] {
             ensure!(
                 http::connect(port).is_none(),

@@ -1,7 +1,8 @@
 //! `millrace dev status`: which processes of a local cluster run, and where.
 
 use super::layout::Cluster;
-use super::{http, process};
+use super::process;
+use crate::http;
 use crate::output::Format;
 use anyhow::{Result, ensure};
 use controlplane::operator::Table;
@@ -12,14 +13,12 @@ pub(super) fn run(cluster: &Cluster, format: Format) -> Result<()> {
     let mut table = Table::new(&["process", "state", "pid", "address", "metrics", "log"]);
     let mut unready = Vec::new();
     for member in cluster.members() {
-        let (pid, port) = (
-            process::running_pid(cluster, member),
-            cluster.metrics_port(member),
-        );
+        let pid = process::running_pid(cluster, member);
+        let metrics = cluster.metrics_address(member);
         let state = match pid {
             None if process::was_removed(cluster, member) => "removed",
             None => "stopped",
-            Some(_) if http::get(port, "/readyz").is_some() => "ready",
+            Some(_) if http::get(&metrics, "/readyz").is_ok() => "ready",
             Some(_) => "not ready",
         };
         if !matches!(state, "ready" | "removed") {
@@ -30,7 +29,7 @@ pub(super) fn run(cluster: &Cluster, format: Format) -> Result<()> {
             json!(state),
             json!(pid.map(|it| it.as_raw_nonzero().get())),
             json!(cluster.address(member)),
-            json!(format!("127.0.0.1:{port}")),
+            json!(metrics),
             json!(cluster.log_file(member).to_string_lossy()),
         ]);
     }

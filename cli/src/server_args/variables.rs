@@ -10,7 +10,7 @@ use std::ffi::OsString;
 const PREFIX: &str = "MILLRACE_";
 
 /// Variables that are no server flag: those of the log, of the client commands, and of the scripts that start servers.
-const OTHER_NAMES: [&str; 16] = [
+const OTHER_NAMES: [&str; 22] = [
     "BIN",
     "BOOTSTRAP",
     "CLIENT_PROFILE",
@@ -18,11 +18,17 @@ const OTHER_NAMES: [&str; 16] = [
     "DEV_ADVERTISE",
     "DEV_LISTEN",
     "DEV_NEW_DATA",
+    "DEV_NO_REGISTRY",
     "DEV_SUPERVISE",
     "KEEP",
     "KILLS",
     "LOG",
     "PROFILE",
+    "REGISTRY",
+    "REGISTRY_CERT",
+    "REGISTRY_INSECURE",
+    "REGISTRY_KEY",
+    "REGISTRY_LISTEN",
     "SEEDS",
     "TRY_LATER_LEVEL",
     "WRITE_DOCS",

@@ -65,6 +65,10 @@ impl Release<'_> {
             format!("{name}.{namespace}.svc"),
             format!("{name}.{namespace}.svc.cluster.local"),
             format!("*.{name}-broker.{namespace}.svc"),
+            format!("{name}-registry"),
+            format!("{name}-registry.{namespace}"),
+            format!("{name}-registry.{namespace}.svc"),
+            format!("{name}-registry.{namespace}.svc.cluster.local"),
         ]
     }
 

@@ -74,7 +74,7 @@ impl Brokers {
         }
     }
 
-    fn bootstrap(&self) -> Vec<String> {
+    pub(crate) fn bootstrap(&self) -> Vec<String> {
         match self.addresses.is_empty() {
             true => vec![BOOTSTRAP_DEFAULT.to_owned()],
             false => self.addresses.clone(),
@@ -102,6 +102,14 @@ pub(crate) struct Connected {
     pub(crate) cluster: Identity,
 }
 
+/// Fails if a login would go to brokers that it may not be meant for.
+pub(crate) fn check_login(sources: &Sources, brokers: &Brokers) -> Result<()> {
+    if brokers.addresses.is_empty() || !brokers.settings.has_login() {
+        return Ok(());
+    }
+    login::check(sources, &brokers.addresses, &brokers.settings)
+}
+
 /// `credentials` are those for the controllers, if the command has loaded them.
 pub(crate) async fn connect_brokers(
     sources: &Sources,
@@ -125,9 +133,8 @@ pub(crate) async fn connect_brokers(
     );
     if is_default {
         permit_default(sources, &others, &brokers.settings)?;
-    } else if brokers.settings.has_login() {
-        login::check(sources, &brokers.addresses, &brokers.settings)?;
     }
+    check_login(sources, brokers)?;
 
     let mut client = brokers.connect().await.inspect_err(|_| {
         if let Some(reason) = &sources.ignored_local {
@@ -196,7 +203,7 @@ pub(crate) fn check_controllers(
     Ok(cluster)
 }
 
-fn refuse_guess(sources: &Sources, access: Access) -> Result<()> {
+pub(crate) fn refuse_guess(sources: &Sources, access: Access) -> Result<()> {
     if access != Access::Read
         && let Some(reason) = sources.ambiguity()
     {

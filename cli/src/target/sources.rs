@@ -142,6 +142,12 @@ impl Sources {
         }
     }
 
+    /// Whether neither a flag nor a variable names the schema registry.
+    pub(crate) fn is_registry_guessed(&self) -> bool {
+        let source = self.of(profile::REGISTRY);
+        source.is_none_or(|it| it.rank == Rank::CurrentProfile)
+    }
+
     /// The source whose value of `key` is in effect.
     pub(super) fn of(&self, key: &str) -> Option<&Source> {
         self.applied.iter().find(|it| it.values.get(key).is_some())

@@ -14,7 +14,6 @@ use kafka_client::error::{check, code_of};
 use kafka_client::{Client, REQUEST_TIMEOUT_MS};
 use serde_json::json;
 use wire::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
-use wire::messages::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use wire::{Array, ErrorCode};
 
 #[derive(Args)]
@@ -108,30 +107,12 @@ fn warn_about(configs: &[Setting]) {
 }
 
 async fn create_one(client: &mut Client, name: &str, options: &Create) -> Result<()> {
-    let configs = options.config.iter();
-    let configs: Vec<_> = configs
-        .map(|Setting { key, value, .. }| CreatableTopicConfig {
-            name: key,
-            value: Some(value.as_str()),
-        })
-        .collect();
-    let topics = [CreatableTopic {
-        name,
-        num_partitions: options.partitions.unwrap_or(-1),
-        replication_factor: options.replicas.unwrap_or(-1),
-        assignments: Array::default(),
-        configs: Array::from(&configs),
-    }];
-    let request = CreateTopicsRequest {
-        topics: Array::from(&topics),
-        timeout_ms: REQUEST_TIMEOUT_MS,
-        validate_only: false,
-    };
-    let response = client.call_any(&request, |response| {
-        let mut results = response.topics.iter();
-        results.try_for_each(|result| check(result.error_code, result.error_message))
-    });
-    response.await
+    let configs = Vec::from_iter(options.config.iter().map(|it| (&*it.key, &*it.value)));
+    let partitions = options.partitions.unwrap_or(-1);
+    let replicas = options.replicas.unwrap_or(-1);
+    client
+        .create_topic(name, partitions, replicas, &configs)
+        .await
 }
 
 pub(super) async fn alter(

@@ -7,6 +7,8 @@ use super::progress::GroupProgress;
 use super::share_consumer;
 use super::subscription::Subscription;
 use crate::output::Format;
+use crate::schema::codec::Decoder;
+use crate::schema::{Registry, RegistryOption};
 use crate::target::Access;
 use anyhow::Result;
 use clap::builder::NonEmptyStringValueParser;
@@ -44,9 +46,19 @@ pub(super) struct Consume {
     share_group: Option<String>,
     #[command(flatten)]
     print: PrintOptions,
+    /// Print Avro, Protobuf and JSON Schema data as JSON, with the schemas of the registry. Keys and
+    /// values without a schema id stay as they are
+    #[arg(long)]
+    decode: bool,
+    #[command(flatten)]
+    registry: RegistryOption,
 }
 
 impl Consume {
+    pub(super) fn registry(&self) -> Option<&RegistryOption> {
+        self.decode.then_some(&self.registry)
+    }
+
     pub(super) fn access(&self) -> Access {
         match self.group.is_some() || self.share_group.is_some() {
             true => Access::Stream,
@@ -55,9 +67,15 @@ impl Consume {
     }
 }
 
-pub(super) async fn run(client: &mut Client, options: &Consume, format: Format) -> Result<()> {
+pub(super) async fn run(
+    client: &mut Client,
+    options: &Consume,
+    registry: Option<Registry>,
+    format: Format,
+) -> Result<()> {
     let bounds = &options.bounds;
     let mut printer = Printer::new(&options.print, format, options.count)?;
+    printer.decoder = registry.map(Decoder::new);
     if options.access() == Access::Stream {
         printer.track_reader();
     }

@@ -1,7 +1,5 @@
 //! The consumer of `millrace topic consume`: fetches from each leader in turn and prints.
 
-use super::aborted::AbortedFilter;
-use super::batches::read_records;
 use super::printer::Printer;
 use super::progress::{GroupProgress, NEW_PARTITION, Positions};
 use super::record_json::Origin;
@@ -10,6 +8,8 @@ use crate::output;
 use anyhow::{Context, Result, ensure};
 use kafka_client::error::check;
 use kafka_client::offsets::TopicPartition;
+use kafka_client::records::AbortedFilter;
+use kafka_client::records::read_records;
 use kafka_client::{Client, retry};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;

@@ -1,10 +1,8 @@
 //! `millrace topic`: its subcommands and their dispatch.
 
-pub(crate) mod aborted;
 mod accumulator;
 mod admin;
 mod backlog;
-pub(crate) mod batches;
 mod bounds;
 mod consume;
 mod consumer;
@@ -19,6 +17,7 @@ mod produce;
 mod producer;
 mod progress;
 pub(crate) mod record_json;
+mod schemas;
 mod share_consumer;
 mod share_session;
 pub(crate) mod storage;
@@ -87,6 +86,18 @@ enum Command {
 }
 
 pub(crate) fn run(arguments: Arguments, sources: &Sources) -> anyhow::Result<()> {
+    if !matches!(&arguments.command, Command::Consume(it) if it.registry().is_some()) {
+        return dispatch(arguments, sources);
+    }
+    // Decoding recurses as deeply as a record is nested.
+    let thread = std::thread::Builder::new().stack_size(registry::schema::STACK_BYTES);
+    std::thread::scope(|scope| {
+        let running = thread.spawn_scoped(scope, || dispatch(arguments, sources))?;
+        running.join().expect("the consumer should not panic")
+    })
+}
+
+fn dispatch(arguments: Arguments, sources: &Sources) -> anyhow::Result<()> {
     let Arguments { command, client } = arguments;
     let access = match &command {
         Command::List { .. } | Command::Describe(_) | Command::DescribeStorage { .. } => {
@@ -105,6 +116,14 @@ pub(crate) fn run(arguments: Arguments, sources: &Sources) -> anyhow::Result<()>
         | Command::Undelete(_)
         | Command::Trim(_) => Access::Change,
     };
+    let registry = match &command {
+        Command::Consume(options) => options.registry(),
+        Command::Produce(options) => options.registry(),
+        _ => None,
+    };
+    let registry = registry
+        .map(|it| it.connect(&client.brokers()?))
+        .transpose()?;
     client.run(
         sources,
         access,
@@ -122,8 +141,8 @@ pub(crate) fn run(arguments: Arguments, sources: &Sources) -> anyhow::Result<()>
             }
             Command::Delete(options) => admin::delete(client, cluster, options, format).await,
             Command::Trim(options) => trim::run(client, cluster, options, format).await,
-            Command::Produce(options) => produce::run(client, options, format).await,
-            Command::Consume(options) => consume::run(client, options, format).await,
+            Command::Produce(options) => produce::run(client, options, registry, format).await,
+            Command::Consume(options) => consume::run(client, options, registry, format).await,
         },
     )
 }

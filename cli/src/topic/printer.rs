@@ -1,15 +1,17 @@
 //! Formats the records that `millrace topic consume` prints.
 
 use super::backlog::{Backlog, Discarded};
-use super::batches::Fetched;
 use super::parse_separator;
 use super::record_json::{self, Origin};
+use super::schemas::DecodedRecord;
 use super::template::{Delimiter, Encoding, Template, Token};
 use crate::output::{self, Format};
+use crate::schema::codec::Decoder;
 use anyhow::{Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use kafka_client::offsets::{Offsets, TopicPartition};
+use kafka_client::records::Fetched;
 use process_support::printable::Printable;
 use std::fmt::Display;
 use std::io::IsTerminal;
@@ -40,6 +42,7 @@ pub(super) struct Printer {
     records_left: u64,
     /// Only for a group whose stdout is a pipe.
     backlog: Option<Backlog>,
+    pub(super) decoder: Option<Decoder>,
 }
 
 struct Buffer {
@@ -85,6 +88,7 @@ impl Printer {
             },
             records_left: count.unwrap_or(u64::MAX),
             backlog: None,
+            decoder: None,
         })
     }
 
@@ -132,9 +136,20 @@ impl Printer {
 
     pub(super) fn print(&mut self, origin: Origin<'_>, fetched: &Fetched<'_>) -> Result<()> {
         assert!(self.records_left > 0, "the count should be checked first");
+        let mut decoded = DecodedRecord::default();
+        if let Some(decoder) = &mut self.decoder {
+            decoded = DecodedRecord::new(decoder, origin, fetched)?;
+        }
         self.records_left -= 1;
         for token in &self.template.0 {
-            self.buffer.push_token(token, origin, fetched);
+            match (token, &decoded.key, &decoded.value) {
+                (Token::Key(Encoding::Raw), Some(part), _)
+                | (Token::Value(Encoding::Raw), _, Some(part)) => self.buffer.push_text(&part.json),
+                (Token::Json, ..) if self.decoder.is_some() => {
+                    self.buffer.push_text(decoded.to_json(origin, fetched));
+                }
+                _ => self.buffer.push_token(token, origin, fetched),
+            }
         }
         if let Some(backlog) = &mut self.backlog {
             let bytes = std::mem::take(&mut self.buffer.bytes);

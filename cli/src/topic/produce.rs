@@ -5,8 +5,10 @@ use super::lines::Lines;
 use super::parse_separator;
 use super::producer::Producer;
 use super::record_json::{self, Encoding, Evidence, JsonRecord};
+use super::schemas::{Encoders, SchemaOptions};
 use super::template::Delimiter;
 use crate::output::{Format, counted};
+use crate::schema::{Registry, RegistryOption};
 use crate::values::parse_pair;
 use anyhow::{Context, Result, bail, ensure};
 use bench::codec::Codec;
@@ -56,6 +58,8 @@ pub(super) struct Produce {
     /// What the keys and values of JSON lines hold, unless a line has an `encoding`. `base64` is for the files that `mirror reverse` saved in 0.4.0
     #[arg(long, requires = "input_format")]
     encoding: Option<Encoding>,
+    #[command(flatten)]
+    schemas: SchemaOptions,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -78,6 +82,10 @@ fn parse_header(text: &str) -> Result<(String, String), &'static str> {
 }
 
 impl Produce {
+    pub(super) fn registry(&self) -> Option<&RegistryOption> {
+        self.schemas.registry()
+    }
+
     /// The key and the value of a line.
     fn split<'a>(&'a self, line: &'a [u8]) -> (Option<&'a [u8]>, &'a [u8]) {
         let Some(separator) = self.key_separator.as_deref().map(str::as_bytes) else {
@@ -113,7 +121,12 @@ impl Produce {
     }
 }
 
-pub(super) async fn run(client: &mut Client, options: &Produce, format: Format) -> Result<()> {
+pub(super) async fn run(
+    client: &mut Client,
+    options: &Produce,
+    registry: Option<Registry>,
+    format: Format,
+) -> Result<()> {
     ensure!(
         options.keep.is_empty() || options.input_format.is_some(),
         "--keep needs --input-format json"
@@ -123,6 +136,10 @@ pub(super) async fn run(client: &mut Client, options: &Produce, format: Format) 
         "--partition cannot be used with --keep partition"
     );
     let topic = &options.topic;
+    let encoders = registry
+        .map(|it| options.schemas.encoders(&it, topic))
+        .transpose()?;
+    let encoders = encoders.unwrap_or_default();
     let compression = options.compression.into();
     let (mut producer, appender) = Producer::new(client, topic, compression).await?;
     let highest = options.partition.unwrap_or(0);
@@ -131,7 +148,7 @@ pub(super) async fn run(client: &mut Client, options: &Produce, format: Format) 
         "topic {topic} has no partition {highest}"
     );
     let options = options.clone();
-    let reader = appender.spawn(move |appender| append_lines(appender, &options))?;
+    let reader = appender.spawn(move |appender| append_lines(appender, &options, &encoders))?;
     // The lines before a bad one are written, so that the user can resume there. After a failed
     // write the reader may be blocked, and ends with the process.
     let result = producer.run().await;
@@ -146,21 +163,29 @@ pub(super) async fn run(client: &mut Client, options: &Produce, format: Format) 
     )
 }
 
-fn append_lines(appender: &Appender, options: &Produce) -> Result<()> {
+fn append_lines(appender: &Appender, options: &Produce, encoders: &Encoders) -> Result<()> {
     let headers = options.header.iter();
     let headers = headers.map(|(key, value)| (key.as_bytes(), Some(value.as_bytes())));
     let headers: Vec<_> = headers.collect();
     let mut lines = Lines::of_stdin(options.delimiter.as_ref(), options.binary)?;
     if options.input_format.is_some() {
-        return append_json(appender, options, &mut lines, &headers);
+        return append_json(appender, options, encoders, &mut lines, &headers);
     }
+    let mut number = 0_u64;
     while let Some(line) = lines.next(appender)? {
+        number += 1;
         let (key, value) = options.split(line);
+        let value = Some(value).filter(|value| !(options.tombstone && value.is_empty()));
+        if encoders.has_value_schema() && value.is_some() && line.trim_ascii().is_empty() {
+            continue;
+        }
+        let encoded = encoders.encode_texts([key, value]);
+        let [key, value] = encoded.with_context(|| format!("line {number}"))?;
         let record = NewRecord {
             partition: options.partition,
             timestamp: None,
-            key,
-            value: Some(value).filter(|value| !(options.tombstone && value.is_empty())),
+            key: key.as_deref(),
+            value: value.as_deref(),
             headers: &headers,
         };
         appender.append(&record);
@@ -173,6 +198,7 @@ fn append_lines(appender: &Appender, options: &Produce) -> Result<()> {
 fn append_json(
     appender: &Appender,
     options: &Produce,
+    encoders: &Encoders,
     lines: &mut Lines,
     headers: &Headers<'_>,
 ) -> Result<()> {
@@ -187,7 +213,8 @@ fn append_json(
         if line.trim_ascii().is_empty() {
             continue;
         }
-        let parsed = record_json::parse(line).with_context(|| match waiting.first() {
+        let parsed = record_json::parse(line).and_then(|it| encoders.encode_members(it));
+        let parsed = parsed.with_context(|| match waiting.first() {
             Some((first, _)) => format!("nothing was sent from line {first} on: line {number}"),
             None => format!("line {number}"),
         })?;

@@ -3,10 +3,10 @@
 //! `mirror reverse` saves records with the same fields, but with keys and values in Base64. The
 //! field `encoding` tells the two apart. Release 0.4.0 wrote it in neither.
 
-use super::batches::Fetched;
 use anyhow::{Context, Result, anyhow, bail};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::ValueEnum;
+use kafka_client::records::Fetched;
 use serde_json::{Value, json};
 
 const FIELDS: [&str; 9] = [

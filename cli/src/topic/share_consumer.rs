@@ -1,8 +1,6 @@
 //! `millrace topic consume --share-group`. It accepts a record only after writing it to stdout,
 //! and after the reader has taken it if that is a pipe.
 
-use super::aborted::AbortedFilter;
-use super::batches::read_records;
 use super::consumer::IDLE_ROUND_MS;
 use super::interrupt::Interrupt;
 use super::membership::{Membership, Protocol};
@@ -16,6 +14,8 @@ use kafka_client::configs::{Config, Resource};
 use kafka_client::error::{check, code_of, name_permission};
 use kafka_client::metadata::Metadata;
 use kafka_client::offsets::Offsets;
+use kafka_client::records::AbortedFilter;
+use kafka_client::records::read_records;
 use kafka_client::{Client, retry};
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};

@@ -3,12 +3,12 @@
 //! ListOffsets also matches transaction markers, which have the broker's time. If the records have
 //! older event times, its offset is too low, so the search continues through the records.
 
-use super::aborted::AbortedFilter;
-use super::batches::read_records;
 use anyhow::{Context, Result};
 use kafka_client::error::check;
 use kafka_client::metadata::Metadata;
 use kafka_client::offsets::{Offsets, TopicPartition};
+use kafka_client::records::AbortedFilter;
+use kafka_client::records::read_records;
 use kafka_client::{Client, retry};
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};

@@ -8,6 +8,7 @@ pub mod connection_limits;
 pub mod deletion;
 pub mod group_config;
 pub mod kafka_settings;
+pub mod schema_validation;
 pub mod share_config;
 pub mod streams_config;
 pub mod throttled_replicas;

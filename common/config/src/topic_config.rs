@@ -17,6 +17,7 @@ use crate::config_key::{
 use crate::connection_limits::split_listener_key;
 use crate::deletion;
 use crate::kafka_settings;
+use crate::schema_validation::{self as schema, SchemaValidation};
 use crate::throttled_replicas::ThrottledReplicas;
 
 use compaction::includes;
@@ -59,6 +60,7 @@ const WEEK_MS: &str = "604800000";
 const FOREVER: &str = "9223372036854775807";
 const LEVEL: &str = "Accepted but has no effect: each codec uses a fixed level.";
 const THROTTLE: &str = "Replicas to which the broker's matching replication.throttled.rate applies until they are in the ISR.";
+const STRATEGY: &str = "Which subjects the validation accepts: the topic's own, all, or those that begin with the topic's name and a dash.";
 const POLICIES: &[&str] = &["", "compact", "delete"];
 const CODECS: &[&str] = &["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
 
@@ -80,6 +82,12 @@ pub const TOPIC_KEYS: &[ConfigKey] = &[
         .at_most(22)
         .documented(LEVEL)
         .without_effect(),
+    boolean(schema::KEY_VALIDATION, "false", None)
+        .documented("Whether the broker refuses a record whose key lacks a schema id of the topic's subject."),
+    string(schema::KEY_STRATEGY, schema::TOPIC_NAME, schema::STRATEGIES, None).documented(STRATEGY),
+    boolean(schema::VALUE_VALIDATION, "false", None)
+        .documented("Whether the broker refuses a record whose value lacks a schema id of the topic's subject."),
+    string(schema::VALUE_STRATEGY, schema::TOPIC_NAME, schema::STRATEGIES, None).documented(STRATEGY),
     long("delete.retention.ms", "86400000", 0, Some("log.cleaner.delete.retention.ms"))
         .documented("In a compacted topic, the minimum time that a tombstone stays after it was first compacted."),
     boolean(deletion::PROTECTION, "false", None)
@@ -505,6 +513,7 @@ pub struct TopicConfig {
     pub retention_bytes: Option<u64>,
     /// `None`: no limit.
     pub retention_ms: Option<u64>,
+    pub schema_validation: SchemaValidation,
     pub segment_bytes: u32,
     pub segment_jitter_ms: u64,
     pub segment_ms: u64,
@@ -578,6 +587,7 @@ impl TopicConfig {
                 .expect("it passed its check, so it fits its field"),
             retention_bytes: values.limit("retention.bytes").filter(|_| deletes),
             retention_ms: values.limit("retention.ms").filter(|_| deletes),
+            schema_validation: SchemaValidation::read(|key| values.text(key)),
             segment_bytes: values.number("segment.bytes"),
             segment_jitter_ms: values.number("segment.jitter.ms"),
             segment_ms: values.number("segment.ms"),

@@ -14,7 +14,7 @@ pub use scrape::{OffsetSource, Scrape, partition_metrics, set_partition_metrics}
 
 use axum::Router;
 use axum::extract::connect_info::Connected;
-use axum::extract::{ConnectInfo, Request};
+use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderValue, header};
 use axum::middleware::{self, Next};
 use axum::response::Response;
@@ -42,24 +42,47 @@ const TLS_HANDSHAKE: u8 = 22;
 
 /// Serves pages, on so many connections at a time, until the listener fails.
 pub async fn serve(listener: TcpListener, connections: usize, pages: Router) -> io::Result<()> {
+    serve_for(Audience::Scrapers, listener, connections, pages).await
+}
+
+/// As [`serve`], for a port that also has an API. A connection lasts as long as it is used.
+pub async fn serve_api(listener: TcpListener, connections: usize, pages: Router) -> io::Result<()> {
+    serve_for(Audience::Applications, listener, connections, pages).await
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Audience {
+    Scrapers,
+    Applications,
+}
+
+async fn serve_for(
+    audience: Audience,
+    listener: TcpListener,
+    connections: usize,
+    pages: Router,
+) -> io::Result<()> {
     let (sender, receiver) = mpsc::channel(1);
-    let pages = pages.layer(middleware::from_fn(track));
+    let pages = pages.layer(middleware::from_fn_with_state(audience, track));
     let service = pages.into_make_service_with_connect_info::<Scraper>();
     tokio::select! {
         served = axum::serve(Negotiated(receiver), service) => served,
-        () = accept(listener, Slots::new(connections), sender) => Ok(()),
+        () = accept(audience, listener, Slots::new(connections), sender) => Ok(()),
     }
 }
 
 /// Protects a connection from eviction while its request is handled.
 async fn track(
+    State(audience): State<Audience>,
     ConnectInfo(scraper): ConnectInfo<Scraper>,
     request: Request,
     next: Next,
 ) -> Response {
     let Scraper { activity, has_tls } = scraper;
     activity.set_busy();
-    let refusal = Protection::installed().refusal(request.uri().path(), request.headers(), has_tls);
+    let path = request.uri().path();
+    let is_api = audience == Audience::Applications && path != "/metrics";
+    let refusal = Protection::installed().refusal(path, request.headers(), has_tls, is_api);
     let mut response = match refusal {
         Some(refusal) => refusal,
         None => next.run(request).await,
@@ -114,7 +137,12 @@ impl axum::serve::Listener for Negotiated {
 }
 
 /// Takes as many connections at a time as there are slots; more wait in the kernel's queue.
-async fn accept(listener: TcpListener, mut slots: Slots, negotiated: mpsc::Sender<Connection>) {
+async fn accept(
+    audience: Audience,
+    listener: TcpListener,
+    mut slots: Slots,
+    negotiated: mpsc::Sender<Connection>,
+) {
     loop {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
@@ -125,7 +153,10 @@ async fn accept(listener: TcpListener, mut slots: Slots, negotiated: mpsc::Sende
             }
         };
         let slot = slots.acquire().await;
+        // With TLS, a response may take several writes.
+        let _ = stream.set_nodelay(true);
         let held = Held {
+            audience,
             stream,
             end: Box::pin(sleep(FIRST_BYTE_TIME_MAX)),
             silent: true,
@@ -154,6 +185,7 @@ async fn negotiate(mut held: Held) -> io::Result<Connection> {
 
 /// A connection that counts until it is closed, and reads as closed once its time is over.
 struct Held {
+    audience: Audience,
     stream: TcpStream,
     end: Pin<Box<Sleep>>,
     /// Nothing has come yet.
@@ -177,7 +209,17 @@ impl Held {
     }
 
     fn has_ended(&mut self, context: &mut Context<'_>) -> bool {
+        let is_in_use = self.audience == Audience::Applications && self.slot.activity.is_busy();
+        if is_in_use {
+            self.extend();
+        }
         self.slot.is_evicted(context) || self.end.as_mut().poll(context).is_ready()
+    }
+
+    fn extend(&mut self) {
+        self.end
+            .as_mut()
+            .reset(Instant::now() + CONNECTION_TIME_MAX);
     }
 }
 
@@ -193,9 +235,7 @@ impl AsyncRead for Held {
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         if self.silent && read.is_ready() {
             self.silent = false;
-            self.end
-                .as_mut()
-                .reset(Instant::now() + CONNECTION_TIME_MAX);
+            self.extend();
         }
         read
     }
@@ -213,6 +253,9 @@ impl AsyncWrite for Held {
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
         if written.is_ready() {
             self.slot.activity.touch();
+            if self.audience == Audience::Applications {
+                self.extend();
+            }
         }
         written
     }

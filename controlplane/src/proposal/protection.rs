@@ -81,7 +81,9 @@ pub(super) fn check_operation(
 /// A server of an earlier release would ignore these keys. The retention may be set before the
 /// upgrade is finalized, so that no topic is retained unintentionally.
 fn check_level(level: Level, name: &str) -> Result<(), ControlError> {
-    let is_guard = name == deletion::PROTECTION || CLUSTER_KEYS[1..].contains(&name);
+    let is_guard = name == deletion::PROTECTION
+        || CLUSTER_KEYS[1..].contains(&name)
+        || name.starts_with("confluent.");
     if is_guard && level < Level::RETAINED_TOPICS {
         let text = format!("{name} needs feature level {}", Level::RETAINED_TOPICS);
         return Err(ControlError::InvalidConfig(text));

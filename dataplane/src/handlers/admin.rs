@@ -4,9 +4,9 @@
 use super::audit;
 use crate::io::Io;
 use crate::limits::ADMIN_ITEMS_MAX;
+use crate::partition::partitions::Partitions;
 use crate::request::access::Access;
 use crate::request::errors::control_error_code;
-use crate::shard::Shard;
 use crate::shard::services::Services;
 use crate::task::select;
 use config_tables::topic_config::enables_tiering;
@@ -241,8 +241,12 @@ pub(super) async fn wait_for_permitted_topics<'a, I: Io>(
 }
 
 /// Rejects `remote.storage.enable=true` on a broker without an object store, as Kafka does.
-pub(super) fn check_store<I: Io>(shard: &Shard<I>, name: &str, value: &str) -> Result<(), Refusal> {
-    if !enables_tiering(name, value) || shard.partitions.remote.store.is_configured() {
+pub(super) fn check_store<I: Io>(
+    partitions: &Partitions<I>,
+    name: &str,
+    value: &str,
+) -> Result<(), Refusal> {
+    if !enables_tiering(name, value) || partitions.remote.store.is_configured() {
         return Ok(());
     }
     let text = "Tiered storage is disabled: this broker was started without --tiered-store.";

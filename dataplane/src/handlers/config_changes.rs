@@ -91,7 +91,7 @@ pub(super) async fn alter<I: Io>(
             .filter(|_| kind == config_resources::TOPIC)
         {
             if let ConfigOperation::Set(name, value) = operation {
-                admin::check_store(shard, name, value)?;
+                admin::check_store(&shard.partitions, name, value)?;
             }
         }
         let resource = config_resources::resource(&image, shard.broker, kind, name);

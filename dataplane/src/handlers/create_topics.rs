@@ -110,7 +110,9 @@ fn plan<'a, I: Io>(
         } else {
             let checked = new_topic(&topic).and_then(|new| {
                 let mut configs = new.configs.iter();
-                configs.try_for_each(|(name, value)| admin::check_store(shard, name, value))?;
+                configs.try_for_each(|(name, value)| {
+                    admin::check_store(&shard.partitions, name, value)
+                })?;
                 Ok(new)
             });
             checked.map(|new| NewTopic {

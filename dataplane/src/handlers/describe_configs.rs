@@ -24,6 +24,7 @@ use control_api::message::ConfigResource;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use kafka_client::connections::RESOURCE_TYPE as CONNECTIONS;
 use kafka_client::deleted_topics::RESOURCE_TYPE as DELETED_TOPIC;
+use kafka_client::permissions::RESOURCE_TYPE as PERMISSIONS;
 use kafka_client::usage::RESOURCE_TYPE as USAGE;
 use std::collections::{BTreeMap, HashSet};
 use wire::messages::describe_configs::{
@@ -54,6 +55,10 @@ pub(crate) async fn handle<I: Io>(
     if let Some(cursor) = private_resources::name(request, USAGE) {
         let page = super::describe_usage::page(&shard.security.usage, &context.access, cursor);
         return private_resources::respond(context, (USAGE, cursor), page, answer).await;
+    }
+    if let Some(names) = private_resources::name(request, PERMISSIONS) {
+        let entries = super::describe_permissions::entries(&context.access, names);
+        return private_resources::respond(context, (PERMISSIONS, ""), entries, answer).await;
     }
     if let Some(id) = private_resources::name(request, DELETED_TOPIC) {
         let files = (&*shard.placement.retained, shard.data.as_path());

@@ -27,6 +27,7 @@ pub(crate) mod describe_configs;
 mod describe_connections;
 pub(crate) mod describe_groups;
 pub(crate) mod describe_log_dirs;
+mod describe_permissions;
 pub(crate) mod describe_producers;
 pub(crate) mod describe_quorum;
 pub(crate) mod describe_share_group_offsets;

@@ -39,7 +39,7 @@ use crate::partition::partitions::Partitions;
 use crate::partition::placement::routes::{PartitionKey, Place, ShardId, TopicRoute};
 use crate::request::access::Access;
 use crate::request::context::Versions;
-use crate::shard::Shard;
+use crate::shard::{Shard, schema_ids};
 use crate::task::pace;
 use config_tables::topic_config::Origin;
 use control_api::ids::TopicId;
@@ -91,9 +91,7 @@ impl<I: Io> Blocked<I> {
                 pace::give_way().await;
             }
             Blocked::SlowStep { step, payload } => {
-                let prepared = pending.prepared();
-                step.run(&shard.partitions, &shard.frame_memory, *payload, prepared)
-                    .await;
+                schema_ids::run_step(shard, *step, *payload, pending.prepared()).await;
             }
             Blocked::Election(key) => {
                 let is_decided = || {
@@ -258,7 +256,8 @@ fn begin_batches<I: Io>(
                 };
                 let mut lacks_key = false;
                 if let Some(records) = prepared.bad_records.take() {
-                    lacks_key = records.error() == Some(ErrorCode::InvalidRecord);
+                    lacks_key = records.error() == Some(ErrorCode::InvalidRecord)
+                        && !records.has_bad_schema_id;
                     pending.add_bad_records(partition.index, *records);
                 }
                 prepared = Prepared::default();

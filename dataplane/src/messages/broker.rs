@@ -25,6 +25,12 @@ pub enum BrokerRequest {
         topics: Vec<TopicId>,
     },
     Backup(BackupRequest),
+    /// Asks the leader of `_schemas` for the ids of a subject, or of all with a prefix. Level 12.
+    ListSchemaIds {
+        topic: TopicId,
+        name: String,
+        is_prefix: bool,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -39,6 +45,7 @@ pub enum BrokerResponse {
     Ends(Vec<Result<i64, i16>>),
     Backup(BackupResponse),
     Probed(ProbeResponse),
+    SchemaIds(Vec<i32>),
 }
 
 /// What a peer knows about the broker that probes it. New variants go last.
@@ -74,6 +81,7 @@ control_api::formats! {
         187 ListEnds(Vec<PartitionId>),
         182 Probe { broker: RegisteredBroker, topics: Vec<TopicId> },
         180 Backup(BackupRequest),
+        178 ListSchemaIds { topic: TopicId, name: String, is_prefix: bool },
     }
 }
 
@@ -86,6 +94,7 @@ control_api::formats! {
         183 Ends(Vec<Result<i64, i16>>),
         181 Backup(BackupResponse),
         179 Probed(ProbeResponse),
+        177 SchemaIds(Vec<i32>),
     }
     below 12 write compat::downgrade;
 }

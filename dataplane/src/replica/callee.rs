@@ -78,9 +78,9 @@ impl<I: Io> Callee<I> {
         let (shard, number) = (&self.shard, request.number);
         let (tasks, refusal) = match &request.message {
             BrokerRequest::Admit(_) => (1, ErrorCode::CoordinatorNotAvailable),
-            BrokerRequest::Append { .. } | BrokerRequest::ListEnds(_) => {
-                (1, ErrorCode::BrokerNotAvailable)
-            }
+            BrokerRequest::Append { .. }
+            | BrokerRequest::ListEnds(_)
+            | BrokerRequest::ListSchemaIds { .. } => (1, ErrorCode::BrokerNotAvailable),
             BrokerRequest::WriteMarkers(it) => {
                 (1 + it.markers.len(), ErrorCode::BrokerNotAvailable)
             }
@@ -151,6 +151,14 @@ async fn handle<I: Io>(shard: &Shard<I>, request: BrokerRequest) -> BrokerRespon
                     .collect(),
             )
         }
+        BrokerRequest::ListSchemaIds {
+            topic,
+            name,
+            is_prefix,
+        } => match crate::shard::schema_ids::list_here(shard, topic, &name, is_prefix).await {
+            Ok(ids) => BrokerResponse::SchemaIds(ids),
+            Err(error) => BrokerResponse::Failed(error.code()),
+        },
         BrokerRequest::Probe { broker, topics } => {
             BrokerResponse::Probed(probe::respond(&shard.services, broker, &topics))
         }

@@ -61,6 +61,7 @@ impl Class {
             BrokerRequest::Admit(_) => Class::Admit,
             BrokerRequest::Append { .. }
             | BrokerRequest::ListEnds(_)
+            | BrokerRequest::ListSchemaIds { .. }
             | BrokerRequest::Backup(_) => Class::ShareGroups,
         }
     }

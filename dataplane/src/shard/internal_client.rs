@@ -3,6 +3,7 @@
 use super::Shard;
 use super::broker_calls::CallError;
 use super::question::Question;
+use super::schema_ids;
 use crate::connection::frame_memory::SharedRecords;
 use crate::io::{Buffer, Io, Slice};
 use crate::messages::broker::{BrokerRequest, BrokerResponse};
@@ -120,7 +121,7 @@ async fn admit<I: Io>(
             Err(Verdict::Refuse(error)) => return Err(error),
             Err(Verdict::Wait(step)) => {
                 let payload = share(buffer.slice(BATCH_HEADER_BYTES..buffer.len()));
-                Box::pin(step.run(partitions, &shard.frame_memory, payload, &mut prepared)).await;
+                Box::pin(schema_ids::run_step(shard, *step, payload, &mut prepared)).await;
             }
         }
     }
@@ -211,7 +212,7 @@ pub(crate) fn key_of((topic, partition): PartitionId) -> PartitionKey {
     PartitionKey { topic, partition }
 }
 
-fn leader_of<I: Io>(
+pub(super) fn leader_of<I: Io>(
     shard: &Shard<I>,
     (topic, partition): PartitionId,
 ) -> Result<BrokerId, ErrorCode> {
@@ -227,7 +228,7 @@ fn leader_of<I: Io>(
     })
 }
 
-async fn call<I: Io>(
+pub(super) async fn call<I: Io>(
     shard: &Shard<I>,
     broker: BrokerId,
     request: &BrokerRequest,

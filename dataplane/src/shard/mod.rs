@@ -39,6 +39,8 @@ pub mod report;
 pub(crate) mod retained_replicas;
 pub(crate) mod retention;
 pub(crate) mod rewinds;
+pub(crate) mod schema_ids;
+mod schema_index;
 pub mod serve;
 pub(crate) mod services;
 pub(crate) mod slots;
@@ -168,6 +170,7 @@ pub struct Shard<I: Io> {
     pub(crate) rewinds: PartitionTasks,
     missed_markers: PartitionTasks,
     missed_marker_log: LogLimit,
+    schema_ids: schema_ids::SchemaIds,
 }
 
 impl<I: Io> Deref for Shard<I> {
@@ -278,6 +281,7 @@ impl<I: Io> Shard<I> {
             rewinds: PartitionTasks::default(),
             missed_markers: PartitionTasks::default(),
             missed_marker_log: LogLimit::default(),
+            schema_ids: Default::default(),
         })
     }
 

@@ -84,7 +84,8 @@ impl<I: Io> TransactionRouter<I> {
                 | BrokerResponse::Appended
                 | BrokerResponse::Ends(_)
                 | BrokerResponse::Backup(_)
-                | BrokerResponse::Probed(_),
+                | BrokerResponse::Probed(_)
+                | BrokerResponse::SchemaIds(_),
             )
             | Err(CallError::Unreachable | CallError::Overloaded | CallError::TimedOut) => {
                 Err(ErrorCode::CoordinatorNotAvailable)
@@ -313,7 +314,8 @@ fn marker_results(outcome: Result<BrokerResponse, CallError>, count: usize) -> V
             | BrokerResponse::Appended
             | BrokerResponse::Ends(_)
             | BrokerResponse::Backup(_)
-            | BrokerResponse::Probed(_),
+            | BrokerResponse::Probed(_)
+            | BrokerResponse::SchemaIds(_),
         )
         | Err(CallError::Unreachable | CallError::Overloaded | CallError::TooLarge) => {
             ErrorCode::BrokerNotAvailable

@@ -48,6 +48,8 @@ pub enum TimestampType {
 pub struct BatchAttributes(pub i16);
 
 impl BatchAttributes {
+    pub const TRANSACTIONAL: BatchAttributes = BatchAttributes(TRANSACTIONAL);
+
     pub fn compression(self) -> Result<Compression, BatchError> {
         match self.0 & COMPRESSION {
             0 => Ok(Compression::None),

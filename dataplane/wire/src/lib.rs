@@ -29,6 +29,7 @@ mod record;
 mod record_walk;
 mod records;
 mod schema;
+pub mod schema_id;
 mod turns;
 mod uuid;
 mod writer;

@@ -72,6 +72,21 @@ controllers:
   affinity: {}
   priorityClassName: ""
 
+# The schema registry, at the Service RELEASE-registry on port 8081.
+registry:
+  enabled: false
+  replicas: 2
+  # A Secret whose key `client.properties` has its login to the brokers. If secured, empty for the administrator's.
+  clientSecretName: ""
+  # A Secret with tls.crt and tls.key for HTTPS. Empty for that of the internal listener.
+  tlsSecretName: ""
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+    limits: {memory: 1024Mi}
+  extraEnv: []
+  nodeSelector: {}
+  tolerations: []
+
 # Whether the install forms a new cluster. Turn it off to restore one with `millrace restore`.
 formCluster: true
 
@@ -193,7 +208,7 @@ tieredStorage:
 networkPolicy:
   # true or false. Empty to follow `security`.
   enabled: ""
-  # The internal listener. By default, all pods of the namespace.
+  # The internal listener and the registry. By default, all pods of the namespace.
   clients:
     - podSelector: {}
   # The external listener.

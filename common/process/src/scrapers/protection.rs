@@ -37,20 +37,21 @@ impl Protection {
         self.tls.as_ref().map(|config| config().into())
     }
 
-    /// `None` if the request may be served.
+    /// `None` if the request may be served. An API has logins of its own, and needs no token.
     pub(super) fn refusal(
         &self,
         path: &str,
         headers: &HeaderMap,
         has_tls: bool,
+        is_api: bool,
     ) -> Option<Response> {
         if PROBES.contains(&path) {
             return None;
         }
         if self.tls.is_some() && !has_tls {
-            return Some((StatusCode::FORBIDDEN, "the metrics need HTTPS\n").into_response());
+            return Some((StatusCode::FORBIDDEN, "this needs HTTPS\n").into_response());
         }
-        let accepts = self.token.as_ref()?;
+        let accepts = self.token.as_ref().filter(|_| !is_api)?;
         let value = headers.get(header::AUTHORIZATION);
         let parts = value.and_then(|it| it.to_str().ok()?.split_once(' '));
         let bearer = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));

@@ -90,6 +90,10 @@ impl Activity {
         self.idle_since.send_replace(None);
     }
 
+    pub(super) fn is_busy(&self) -> bool {
+        self.idle_since.borrow().is_none()
+    }
+
     /// The connection is idle from now on.
     pub(super) fn touch(&self) {
         self.idle_since.send_replace(Some(Instant::now()));

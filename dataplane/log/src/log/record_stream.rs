@@ -20,7 +20,9 @@ pub struct RecordInfo {
     pub offset: Offset,
     pub timestamp: i64,
     pub has_key: bool,
-    pub(crate) is_tombstone: bool,
+    pub is_tombstone: bool,
+    /// Where a schema id would be. `None` if the value is shorter.
+    pub value_prefix: Option<[u8; 5]>,
     /// Of its key and its value.
     pub payload_bytes: u64,
 }
@@ -98,6 +100,7 @@ impl<'a> RecordStream<'a> {
             self.fill(PREFIX_BYTES_MAX).await?;
         }
         let value_length = self.varint()?;
+        let value_prefix = self.available().first_chunk().copied();
         if !self.try_consume(end, |_| Ok(()))? {
             self.consume(end, 0, |_| Ok(())).await?;
         }
@@ -110,6 +113,7 @@ impl<'a> RecordStream<'a> {
             },
             has_key: key_length >= 0,
             is_tombstone: value_length < 0,
+            value_prefix: value_prefix.filter(|it| value_length >= it.len() as i64),
             payload_bytes: key_length.max(0) as u64 + value_length.max(0) as u64,
         }))
     }

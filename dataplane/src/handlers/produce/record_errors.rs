@@ -84,6 +84,15 @@ fn message(record: &BadRecord, partition: &str) -> String {
              The timestamp should be within [{min}, {max}]",
             record.index
         ),
+        Fault::SchemaId { is_key, id } => {
+            let part = if is_key { "key" } else { "value" };
+            match id {
+                Some(id) => {
+                    format!("The {part}'s schema id {id} belongs to no subject of {partition}")
+                }
+                None => format!("The {part} has no schema id, which {partition} requires"),
+            }
+        }
         Fault::TimestampType => "Invalid timestamp type: only brokers set LogAppendTime".to_owned(),
     }
 }

@@ -45,7 +45,7 @@ pub(crate) async fn create<I: Io>(
         } else if let Err(refusal) = topic
             .configs
             .iter()
-            .try_for_each(|(name, value)| admin::check_store(shard, name, value))
+            .try_for_each(|(name, value)| admin::check_store(&shard.partitions, name, value))
         {
             failures.push(format!("{} ({})", topic.name, refusal.message));
         } else if mutation_quota::try_charge(&shard.services, quota, mutations(topic.partitions)) {

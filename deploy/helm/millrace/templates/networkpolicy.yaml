@@ -10,7 +10,13 @@
 {{- $_ := set $brokers "9094" $policy.externalClients }}
 {{- end }}
 {{- $controllers := dict "12092" (concat $own $policy.operators) "11092" $policy.monitoring }}
-{{- range $component, $peersByPort := dict "broker" $brokers "controller" $controllers }}
+{{- $components := dict "broker" $brokers "controller" $controllers }}
+{{- if (.Values.registry).enabled }}
+{{- $registries := dict "podSelector" (dict "matchLabels" (include "millrace.labels" (list $ "registry") | fromYaml)) }}
+{{- $_ := set $brokers "9092" (append (get $brokers "9092") $registries) }}
+{{- $_ := set $components "registry" (dict "8081" (concat $own $policy.clients $policy.monitoring)) }}
+{{- end }}
+{{- range $component, $peersByPort := $components }}
 {{- $labels := include "millrace.labels" (list $ $component) }}
 ---
 apiVersion: networking.k8s.io/v1

@@ -45,3 +45,33 @@ spec:
       {{- end }}
 {{- end }}
 {{- end }}
+{{- if and $monitor.enabled (.Values.registry).enabled }}
+{{- $labels := include "millrace.labels" (list $ "registry") }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ .Release.Name }}-registry
+  labels:
+    {{- mergeOverwrite (fromYaml $labels) $monitor.labels | toYaml | nindent 4 }}
+spec:
+  selector:
+    matchLabels: {{ $labels }}
+  endpoints:
+    - port: api
+      interval: {{ $monitor.interval }}
+      {{- with .Values.metricsSecretName }}
+      authorization:
+        credentials: {name: {{ quote . }}, key: token}
+      {{- end }}
+      {{- with .Values.registry.tlsSecretName | default .Values.listeners.internal.tlsSecretName }}
+      scheme: https
+      tlsConfig:
+        ca:
+          secret: {name: {{ quote . }}, key: ca.crt}
+        serverName: {{ $.Release.Name }}-registry
+      {{- end }}
+      relabelings:
+        - {action: replace, targetLabel: job, replacement: millrace-registry}
+        - {action: replace, targetLabel: cluster, replacement: {{ $monitor.clusterLabel | default .Release.Name | quote }}}
+{{- end }}

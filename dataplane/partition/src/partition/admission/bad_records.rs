@@ -6,16 +6,26 @@ use crate::log::record_stream::{RecordInfo, RecordStream};
 use crate::task::pace::Pace;
 use config_tables::topic_config::{TimestampType, TopicConfig};
 use std::ops::RangeInclusive;
+use std::rc::Rc;
 use wire::{BatchHeader, ErrorCode, NO_TIMESTAMP};
 
 /// The most records that one response names. It is librdkafka's `batch.num.messages`.
 pub const NAMED_RECORDS_MAX: usize = 10_000;
 
 /// What a topic requires of each record.
+#[derive(Clone)]
 pub(crate) struct RecordRules {
     needs_key: bool,
     /// `None` if the leader sets the timestamps.
     timestamps: Option<RangeInclusive<i64>>,
+    pub(crate) schema_ids: AllowedIds,
+}
+
+/// Sorted schema ids. Each is `None` if that part of a record is not checked.
+#[derive(Clone, Default)]
+pub struct AllowedIds {
+    pub key: Option<Rc<[i32]>>,
+    pub value: Option<Rc<[i32]>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +38,11 @@ pub enum Fault {
     },
     /// Only the leader may mark a batch as LogAppendTime.
     TimestampType,
+    /// `id` is `None` if the key or the value does not begin with one.
+    SchemaId {
+        is_key: bool,
+        id: Option<i32>,
+    },
 }
 
 pub struct BadRecord {
@@ -41,6 +56,7 @@ pub struct BadRecords {
     pub named: Vec<BadRecord>,
     count: usize,
     has_bad_timestamp: bool,
+    pub has_bad_schema_id: bool,
 }
 
 /// `message.timestamp.before.max.ms` and `message.timestamp.after.max.ms` (KIP-937).
@@ -60,6 +76,7 @@ impl RecordRules {
             needs_key: config.compaction.is_some(),
             timestamps: (config.message_timestamp_type == TimestampType::CreateTime)
                 .then(|| allowed_timestamps(config, clock)),
+            schema_ids: AllowedIds::default(),
         }
     }
 
@@ -72,10 +89,19 @@ impl RecordRules {
         };
         for index in 0..header.records_count {
             pace.step().await;
-            let Ok(Some(record)) = records.next(|_| {}).await else {
+            let mut key_prefix = [0; 5];
+            let mut key_bytes = 0;
+            let on_key = |piece: &[u8]| {
+                let free = key_prefix.iter_mut().skip(key_bytes);
+                free.zip(piece).for_each(|(to, from)| *to = *from);
+                key_bytes += piece.len();
+            };
+            let Ok(Some(record)) = records.next(on_key).await else {
                 return BadRecords::default();
             };
-            if let Some(fault) = self.fault_of(header, &record) {
+            let key_prefix = (key_bytes >= key_prefix.len()).then_some(key_prefix);
+            let fault = self.fault_of(header, &record);
+            if let Some(fault) = fault.or_else(|| self.schema_ids.fault_of(&record, key_prefix)) {
                 found.add(BadRecord { index, fault });
             }
         }
@@ -102,6 +128,20 @@ impl RecordRules {
     }
 }
 
+impl AllowedIds {
+    /// A null key or value has no schema, and is allowed.
+    fn fault_of(&self, record: &RecordInfo, key_prefix: Option<[u8; 5]>) -> Option<Fault> {
+        let fault = |allowed: &Option<Rc<[i32]>>, prefix: Option<[u8; 5]>, is_key| {
+            let allowed = allowed.as_ref()?;
+            let id = prefix.and_then(|it| wire::schema_id::read(&it));
+            let is_allowed = id.is_some_and(|it| allowed.binary_search(&it).is_ok());
+            (!is_allowed).then_some(Fault::SchemaId { is_key, id })
+        };
+        let of_key = fault(&self.key, key_prefix, true).filter(|_| record.has_key);
+        of_key.or(fault(&self.value, record.value_prefix, false).filter(|_| !record.is_tombstone))
+    }
+}
+
 impl BadRecords {
     /// As in Kafka, one bad timestamp decides the error of the batch.
     pub fn error(&self) -> Option<ErrorCode> {
@@ -113,7 +153,9 @@ impl BadRecords {
 
     fn add(&mut self, record: BadRecord) {
         self.count += 1;
-        self.has_bad_timestamp |= record.fault != Fault::NoKey;
+        self.has_bad_timestamp |=
+            matches!(record.fault, Fault::Timestamp { .. } | Fault::TimestampType);
+        self.has_bad_schema_id |= matches!(record.fault, Fault::SchemaId { .. });
         match self.count <= NAMED_RECORDS_MAX {
             true => self.named.push(record),
             false => self.named = Vec::new(),

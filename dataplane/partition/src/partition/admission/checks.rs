@@ -13,13 +13,14 @@
 //! name, `acks`, the version, and the tickets of transactional batches. The broker's own writers
 //! begin at [`check_writable`], and their lease and leader are checked on the partition's shard.
 
-use crate::io::{Instant, Io};
+use crate::io::{ClockReading, Instant, Io};
 use crate::log::{AppendError, Appended};
 use crate::partition::Partition;
+use crate::partition::admission::bad_records::RecordRules;
 use crate::partition::admission::interruption::Gap;
 use crate::partition::admission::lease::LeaseState;
 use crate::partition::admission::recompression::{self, Recompressed};
-use crate::partition::admission::slow_steps::{Prepared, SlowStep, Work, needs};
+use crate::partition::admission::slow_steps::{Prepared, SchemaCheck, SlowStep, Work, needs};
 use crate::partition::admission::transactional;
 use crate::partition::admission::validation::{self, TakesLong, Validated};
 use crate::partition::admission::verdict::{LeaderChange, TailBuffer, Verdict};
@@ -140,12 +141,24 @@ pub fn check_batch<'a, I: Io>(
         &mut batch,
         &mut prepared.times,
     );
+    if config.schema_validation.is_on() && matches!(prepared.times, Some(Ok(_))) {
+        require_schema_check(route, &batch, clock, prepared)?;
+    }
     let explain = |error| prepared.explain(error, &batch, config, clock);
     let mut validated = match checked {
         Ok(validated) => validated,
         Err(Verdict::Refuse(error)) => return Err(explain(error)?.into()),
         Err(Verdict::Wait(TakesLong)) => return Err(needs(&batch, Work::Validate)),
     };
+    if validated.refusal.is_none()
+        && let Some(error) = prepared.bad_records.as_ref().and_then(|it| it.error())
+    {
+        // A batch that was appended before is acknowledged again, as with the other rules.
+        if batch.header.producer_id < 0 {
+            return Err(error.into());
+        }
+        validated.refusal = Some(error);
+    }
     let mut recompressed = None;
     if let Some(error) = validated.refusal {
         validated.refusal = Some(explain(error)?);
@@ -196,6 +209,29 @@ pub(crate) fn check_history<I: Io>(
     match partitions.expects_earlier(route, partition, batch) {
         Some(refusal) => Err(refusal.into()),
         None => Ok(History::UnknownProducer),
+    }
+}
+
+#[cold]
+fn require_schema_check<I: Io>(
+    route: &TopicRoute<I>,
+    batch: &Batch<'_>,
+    clock: ClockReading,
+    prepared: &Prepared,
+) -> Result<(), Verdict<Box<SlowStep>>> {
+    match prepared.has_schema_ids {
+        Some(true) => Ok(()),
+        // Producers retry it without a new lookup of the leader.
+        Some(false) => Err(ErrorCode::NotEnoughReplicas.into()),
+        None => Err(needs(
+            batch,
+            Work::CheckSchemaIds(SchemaCheck {
+                topic: route.name().to_owned(),
+                validation: route.config.schema_validation,
+                header: batch.header,
+                rules: RecordRules::of(&route.config, clock),
+            }),
+        )),
     }
 }
 

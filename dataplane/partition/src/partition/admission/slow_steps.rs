@@ -2,10 +2,11 @@
 
 use crate::connection::frame_memory::{FrameMemory, SharedRecords};
 use crate::io::{ClockReading, Io};
-use crate::partition::admission::bad_records::{BadRecords, RecordRules};
+use crate::partition::admission::bad_records::{AllowedIds, BadRecords, RecordRules};
 use crate::partition::admission::recompression::{Recompressed, Recompression};
 use crate::partition::admission::verdict::Verdict;
 use crate::partition::partitions::Partitions;
+use config_tables::schema_validation::SchemaValidation;
 use config_tables::topic_config::TopicConfig;
 use std::rc::Rc;
 use wire::{Batch, BatchHeader, Compression, ErrorCode, RecordTimes};
@@ -16,6 +17,8 @@ pub struct Prepared {
     pub(crate) times: Option<Result<RecordTimes, ErrorCode>>,
     pub(crate) recompressed: Option<Result<Recompressed, ErrorCode>>,
     pub bad_records: Option<Box<BadRecords>>,
+    /// Whether the schema ids could be checked. `bad_records` has the result.
+    pub(crate) has_schema_ids: Option<bool>,
 }
 
 /// Work on a batch that yields to the shard's other tasks.
@@ -27,13 +30,50 @@ pub struct SlowStep {
 pub(crate) enum Work {
     Validate,
     FindBadRecords(RecordRules),
+    CheckSchemaIds(SchemaCheck),
     Recompress {
         codec: Compression,
         bytes_max: usize,
     },
 }
 
+/// A step that needs the ids of the topic's subjects, which only the shard can look up.
+pub struct SchemaCheck {
+    pub topic: String,
+    pub validation: SchemaValidation,
+    pub(crate) header: BatchHeader,
+    pub(crate) rules: RecordRules,
+}
+
+impl SchemaCheck {
+    /// Returns whether every record has one of these ids.
+    pub async fn run<I: Io>(
+        &self,
+        partitions: &Partitions<I>,
+        schema_ids: AllowedIds,
+        payload: &SharedRecords,
+        prepared: &mut Prepared,
+    ) -> bool {
+        let mut rules = self.rules.clone();
+        rules.schema_ids = schema_ids;
+        let found = partitions
+            .inspector
+            .find_bad_records(rules, &self.header, payload.slices());
+        let found = found.await;
+        let is_valid = !found.has_bad_schema_id;
+        prepared.bad_records = found.error().map(|_| Box::new(found));
+        prepared.has_schema_ids = Some(true);
+        is_valid
+    }
+}
+
 impl Prepared {
+    /// The producer is told to retry.
+    pub fn lacks_schema_ids(&mut self) {
+        self.bad_records = None;
+        self.has_schema_ids = Some(false);
+    }
+
     /// The final error of a refused batch. It depends on its bad records, if it is well-formed.
     #[cold]
     pub(crate) fn explain(
@@ -60,6 +100,13 @@ impl Prepared {
 }
 
 impl SlowStep {
+    pub fn schema_check(&self) -> Option<&SchemaCheck> {
+        match &self.work {
+            Work::CheckSchemaIds(check) => Some(check),
+            _ => None,
+        }
+    }
+
     /// `payload` is what follows the batch's header.
     pub async fn run<I: Io>(
         self,
@@ -79,6 +126,7 @@ impl SlowStep {
                 let search = Box::pin(inspector.find_bad_records(rules, &header, payload.slices()));
                 prepared.bad_records = Some(Box::new(search.await));
             }
+            Work::CheckSchemaIds(_) => prepared.lacks_schema_ids(),
             Work::Recompress { codec, bytes_max } => {
                 let recompression = Recompression {
                     header,

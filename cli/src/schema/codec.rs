@@ -1,0 +1,105 @@
+//! Converts the keys and values of `topic consume` and `topic produce` to and from JSON.
+
+use super::client::{Registry, Version, if_found};
+use anyhow::{Context, Result, anyhow, ensure};
+use registry::schema::Schema;
+use serde_json::Value;
+use std::collections::HashMap;
+use wire::schema_id;
+
+const CACHED_SCHEMAS_MAX: usize = 1_000;
+
+pub(crate) struct Decoder {
+    registry: Registry,
+    /// Also remembers why an id has no usable schema.
+    schemas: HashMap<i32, Result<Schema, String>>,
+}
+
+pub(crate) enum Decoded {
+    WithoutSchema,
+    Json {
+        id: i32,
+        value: Value,
+    },
+    /// It begins like data with a schema.
+    Invalid(anyhow::Error),
+}
+
+impl Decoder {
+    pub(crate) fn new(registry: Registry) -> Decoder {
+        Decoder {
+            registry,
+            schemas: HashMap::new(),
+        }
+    }
+
+    /// Fails only if the registry cannot tell whether it has the schema.
+    pub(crate) fn decode(&mut self, bytes: Option<&[u8]>) -> Result<Decoded> {
+        let bytes = bytes.unwrap_or_default();
+        let Some(id) = schema_id::read(bytes).filter(|it| *it > 0) else {
+            return Ok(Decoded::WithoutSchema);
+        };
+        if !self.schemas.contains_key(&id) {
+            let schema = self
+                .load(id)
+                .with_context(|| format!("cannot get schema {id}"))?;
+            if self.schemas.len() >= CACHED_SCHEMAS_MAX {
+                self.schemas.clear();
+            }
+            self.schemas.insert(id, schema);
+        }
+        let schema = self.schemas[&id].as_ref().map_err(|it| anyhow!("{it}"));
+        let decoded = schema.and_then(|it| it.decode(&bytes[schema_id::PREFIX_BYTES..]));
+        Ok(match decoded {
+            Ok(value) => Decoded::Json { id, value },
+            Err(error) => Decoded::Invalid(error.context(format!("schema {id}"))),
+        })
+    }
+
+    fn load(&self, id: i32) -> Result<Result<Schema, String>> {
+        let Some(definition) = if_found(self.registry.definition(id))? else {
+            return Ok(Err(format!("{} does not have it", self.registry)));
+        };
+        self.registry.parse(&definition).map(Ok)
+    }
+}
+
+pub(crate) struct Encoder {
+    id: i32,
+    schema: Schema,
+    message: Option<String>,
+}
+
+impl Encoder {
+    /// `name` is an id, a subject, or `SUBJECT:VERSION`.
+    pub(crate) fn new(registry: &Registry, name: &str, message: Option<&str>) -> Result<Encoder> {
+        let load = || {
+            if let Ok(id) = name.parse() {
+                return Ok((id, registry.definition(id)?));
+            }
+            let (subject, number) = super::split_version(name);
+            let found: Version = registry.version(subject, number)?;
+            anyhow::Ok((found.id, found.definition))
+        };
+        let (id, definition) = load().with_context(|| format!("cannot get the schema {name}"))?;
+        ensure!(id > 0, "a schema's id must be positive");
+        Ok(Encoder {
+            id,
+            schema: registry.parse(&definition)?,
+            message: message.map(str::to_owned),
+        })
+    }
+
+    pub(crate) fn encode(&self, value: &Value) -> Result<Vec<u8>> {
+        let mut bytes = schema_id::prefix(self.id).to_vec();
+        let encoded = self
+            .schema
+            .encode(value, self.message.as_deref(), &mut bytes);
+        encoded.with_context(|| format!("it does not match schema {}", self.id))?;
+        Ok(bytes)
+    }
+
+    pub(crate) fn encode_text(&self, json: &[u8]) -> Result<Vec<u8>> {
+        self.encode(&serde_json::from_slice(json).context("it is not JSON")?)
+    }
+}

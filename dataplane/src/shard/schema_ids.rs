@@ -1,0 +1,172 @@
+//! Checks the schema ids of a batch for a topic with `confluent.value.schema.validation`.
+//!
+//! A shard keeps the ids of each subject that it needs, and asks the leader of `_schemas` again
+//! before it refuses one. So no registry needs to run, and a new id is valid at once.
+
+use super::Shard;
+use super::internal_client;
+use super::schema_index::SchemaIndex;
+use crate::connection::frame_memory::SharedRecords;
+use crate::io::{Instant, Io};
+use crate::messages::broker::{BrokerRequest, BrokerResponse};
+use crate::partition::admission::bad_records::AllowedIds;
+use crate::partition::admission::slow_steps::{Prepared, SchemaCheck, SlowStep};
+use crate::task::select;
+use config_tables::schema_validation::Strategy;
+use control_api::ids::TopicId;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use wire::ErrorCode;
+
+/// An id that was deleted for good stays valid this long.
+const REFRESH_MS: u64 = 60_000;
+const LOOKUP_MS_MAX: u64 = 5_000;
+const REMEMBERED_SUBJECTS_MAX: usize = 16_384;
+
+/// A subject, or all that begin with a text.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Subjects {
+    name: String,
+    is_prefix: bool,
+}
+
+/// The time at which to ask again, and the sorted ids.
+type KnownIds = (Instant, Rc<[i32]>);
+
+#[derive(Default)]
+pub(crate) struct SchemaIds {
+    known: RefCell<BTreeMap<Subjects, KnownIds>>,
+    index: SchemaIndex,
+}
+
+/// Runs any step, and gives a check of schema ids what it needs.
+pub(crate) async fn run_step<I: Io>(
+    shard: &Shard<I>,
+    step: SlowStep,
+    payload: SharedRecords,
+    prepared: &mut Prepared,
+) {
+    match step.schema_check() {
+        // Boxed, so that other requests do not carry this future.
+        Some(check) => Box::pin(run_check(shard, check, &payload, prepared)).await,
+        None => {
+            step.run(&shard.partitions, &shard.frame_memory, payload, prepared)
+                .await
+        }
+    }
+}
+
+async fn run_check<I: Io>(
+    shard: &Shard<I>,
+    check: &SchemaCheck,
+    payload: &SharedRecords,
+    prepared: &mut Prepared,
+) {
+    for must_ask in [false, true] {
+        let ids = async |strategy: Option<Strategy>, part: &str| match strategy {
+            Some(strategy) => ids_of(shard, subjects(strategy, &check.topic, part), must_ask)
+                .await
+                .map(Some),
+            None => Ok(None),
+        };
+        let key = ids(check.validation.key, "key").await;
+        let value = ids(check.validation.value, "value").await;
+        let (Ok(key), Ok(value)) = (key, value) else {
+            return prepared.lacks_schema_ids();
+        };
+        if check
+            .run(
+                &shard.partitions,
+                AllowedIds { key, value },
+                payload,
+                prepared,
+            )
+            .await
+        {
+            return;
+        }
+    }
+}
+
+fn subjects(strategy: Strategy, topic: &str, part: &str) -> Subjects {
+    Subjects {
+        name: match strategy {
+            Strategy::Topic => format!("{topic}-{part}"),
+            Strategy::TopicAndRecord => format!("{topic}-"),
+            Strategy::Record => String::new(),
+        },
+        is_prefix: strategy != Strategy::Topic,
+    }
+}
+
+async fn ids_of<I: Io>(
+    shard: &Shard<I>,
+    subjects: Subjects,
+    must_ask: bool,
+) -> Result<Rc<[i32]>, ErrorCode> {
+    let cache = &shard.schema_ids.known;
+    let now = shard.io.now();
+    if !must_ask && let Some((due, ids)) = cache.borrow_mut().get_mut(&subjects) {
+        if now < *due {
+            return Ok(ids.clone());
+        }
+        // Meanwhile other batches use these, also if the leader is unavailable.
+        *due = now.after_ms(REFRESH_MS);
+    }
+    let asking = select::until(
+        &shard.io,
+        now.after_ms(LOOKUP_MS_MAX),
+        ask(shard, &subjects),
+    );
+    let found = asking.await.unwrap_or(Err(ErrorCode::RequestTimedOut));
+    let mut cache = cache.borrow_mut();
+    let ids: Rc<[i32]> = match (found, cache.get(&subjects)) {
+        (Ok(ids), _) => ids.into(),
+        (Err(_), Some((_, ids))) if !must_ask => return Ok(ids.clone()),
+        (Err(error), _) => return Err(error),
+    };
+    if cache.len() >= REMEMBERED_SUBJECTS_MAX {
+        cache.clear();
+    }
+    cache.insert(subjects, (now.after_ms(REFRESH_MS), ids.clone()));
+    Ok(ids)
+}
+
+async fn ask<I: Io>(shard: &Shard<I>, subjects: &Subjects) -> Result<Vec<i32>, ErrorCode> {
+    let find = || shard.partitions.topic_named(kafka_client::schemas::TOPIC);
+    if find().is_none() {
+        let refreshed = internal_client::refresh_metadata(shard).await;
+        refreshed.map_err(|_| ErrorCode::BrokerNotAvailable)?;
+    }
+    let Some(topic) = find().map(|it| it.id) else {
+        return Ok(Vec::new());
+    };
+    let Subjects { name, is_prefix } = subjects.clone();
+    let leader = internal_client::leader_of(shard, (topic, 0))?;
+    if leader == shard.broker {
+        return list_here(shard, topic, &name, is_prefix).await;
+    }
+    let request = BrokerRequest::ListSchemaIds {
+        topic,
+        name,
+        is_prefix,
+    };
+    match internal_client::call(shard, leader, &request, LOOKUP_MS_MAX).await? {
+        BrokerResponse::SchemaIds(ids) => Ok(ids),
+        _ => Err(ErrorCode::BrokerNotAvailable),
+    }
+}
+
+/// For the leader of `_schemas`.
+pub(crate) async fn list_here<I: Io>(
+    shard: &Shard<I>,
+    topic: TopicId,
+    name: &str,
+    is_prefix: bool,
+) -> Result<Vec<i32>, ErrorCode> {
+    let owner = internal_client::owner_of(shard, internal_client::key_of((topic, 0)))?;
+    (shard.schema_ids.index)
+        .ids((&shard.peers, owner), topic, name, is_prefix)
+        .await
+}

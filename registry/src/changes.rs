@@ -1,0 +1,437 @@
+//! Decides which records a request adds to a state. It has no I/O.
+
+use crate::error::{Code, Outcome, require};
+use crate::record::{Config, HIGHEST_ID_SUBJECT, Key, KeyType, Mode, Record, StoredVersion};
+use crate::schema::{Definition, SCHEMA_BYTES_MAX, Schema};
+use crate::state::{State, Version};
+use serde_json::{Value, json};
+
+/// A subject's versions are deleted in one transaction, and a transitive level compares them all.
+const VERSIONS_MAX: usize = 10_000;
+
+pub(crate) struct Plan {
+    /// Empty if the state is already as requested.
+    pub(crate) records: Vec<Record>,
+    pub(crate) response: Value,
+}
+
+pub(crate) struct Registration {
+    pub(crate) definition: Definition,
+    pub(crate) id: Option<i32>,
+    pub(crate) version: Option<i32>,
+}
+
+/// A schema from a request, in the form in which it would be stored.
+pub(crate) struct Candidate {
+    definition: Definition,
+    schema: Schema,
+}
+
+impl Candidate {
+    pub(crate) fn new(state: &State, definition: &Definition) -> Outcome<Candidate> {
+        check_size(definition)?;
+        let mut definition = definition.clone();
+        for reference in definition
+            .references
+            .iter_mut()
+            .filter(|it| it.version == -1)
+        {
+            let latest = state.version(&reference.subject, None, false);
+            reference.version = latest.map_or(-1, |it| it.number);
+        }
+        let parsed = state.parse(&definition);
+        let invalid = |error| Code::InvalidSchema.error(format!("Invalid schema: {error:#}"));
+        let schema = parsed.map_err(invalid)?;
+        if let Some(source) = schema.source_of_descriptor() {
+            source.clone_into(&mut definition.text);
+            check_size(&definition)?;
+        }
+        Ok(Candidate { definition, schema })
+    }
+
+    /// The newest version with this text, or else with the same normal form.
+    pub(crate) fn find(&self, state: &State, subject: &str, with_deleted: bool) -> Option<Version> {
+        let versions = || (state.versions_of(subject)).filter(|it| with_deleted || !it.is_deleted);
+        let fingerprint = self.schema.fingerprint();
+        let exact = versions().rfind(|it| *state.definition_of(*it) == self.definition);
+        exact.or_else(|| versions().rfind(|it| state.is_same(it.id, &self.definition, fingerprint)))
+    }
+
+    /// Against one version, or else against those that the subject's level names.
+    pub(crate) fn problems(
+        &self,
+        state: &State,
+        subject: &str,
+        only: Option<Version>,
+    ) -> Vec<String> {
+        let level = state.level(Some(subject));
+        if !level.is_backward() && !level.is_forward() {
+            return Vec::new();
+        }
+        let live = state.versions_of(subject).rev().filter(|it| !it.is_deleted);
+        let count = if level.is_transitive() { usize::MAX } else { 1 };
+        for version in only.map_or_else(|| live.take(count).collect(), |it| vec![it]) {
+            let number = version.number;
+            let old = match state.parse(state.definition_of(version)) {
+                Ok(old) => old,
+                Err(error) => {
+                    return vec![format!(
+                        "compatibility cannot be decided, because version {number} is invalid: {error:#}"
+                    )];
+                }
+            };
+            let mut problems = Vec::new();
+            if level.is_backward() {
+                let found = self.schema.problems_reading(&old).into_iter();
+                problems.extend(found.map(|it| format!("as the reader of version {number}: {it}")));
+            }
+            if level.is_forward() {
+                let found = old.problems_reading(&self.schema).into_iter();
+                problems
+                    .extend(found.map(|it| format!("with version {number} as the reader: {it}")));
+            }
+            if !problems.is_empty() {
+                return problems;
+            }
+        }
+        Vec::new()
+    }
+}
+
+fn check_size(definition: &Definition) -> Outcome<()> {
+    let mib = SCHEMA_BYTES_MAX >> 20;
+    require!(
+        definition.text.len() <= SCHEMA_BYTES_MAX,
+        SchemaTooLarge,
+        "The schema is larger than {mib} MiB."
+    );
+    Ok(())
+}
+
+fn check_writable(state: &State, subject: Option<&str>) -> Outcome<()> {
+    let is_writable = matches!(state.mode(subject), Mode::Readwrite | Mode::Import);
+    let what = subject.map_or_else(|| "The registry".to_owned(), |it| format!("Subject {it}"));
+    require!(is_writable, NotPermitted, "{what} is in read-only mode.");
+    Ok(())
+}
+
+pub(crate) fn version_json(subject: &str, version: Version, definition: &Definition) -> Value {
+    let mut object = json!(definition);
+    object["subject"] = subject.into();
+    object["version"] = version.number.into();
+    object["id"] = version.id.into();
+    object
+}
+
+fn version_record(subject: &str, version: Version, definition: &Definition) -> Record {
+    let stored = StoredVersion {
+        subject: subject.to_owned(),
+        version: version.number,
+        id: version.id,
+        definition: definition.clone(),
+        deleted: version.is_deleted,
+    };
+    Record::new(Key::of_version(subject, version.number), stored)
+}
+
+fn next_version(state: &State, subject: &str) -> Outcome<i32> {
+    let latest = state.versions_of(subject).next_back();
+    let next = latest.map_or(0, |it| it.number).checked_add(1);
+    let next = next.filter(|_| state.versions_of(subject).count() < VERSIONS_MAX);
+    next.ok_or_else(|| Code::NotPermitted.error("The subject has too many versions."))
+}
+
+pub(crate) fn register(state: &State, subject: &str, request: &Registration) -> Outcome<Plan> {
+    if let Some(id) = request.id
+        && state.mode(Some(subject)) == Mode::Import
+    {
+        return import(state, subject, request, id);
+    }
+    let candidate = Candidate::new(state, &request.definition)?;
+    let definition = &candidate.definition;
+    // Serializers register at every start, which must work in every mode.
+    if let Some(known) = candidate.find(state, subject, false)
+        && request.id.is_none_or(|it| it == known.id)
+    {
+        return Ok(Plan {
+            records: Vec::new(),
+            response: version_json(subject, known, state.definition_of(known)),
+        });
+    }
+    check_writable(state, Some(subject))?;
+    require!(
+        request.id.is_none(),
+        NotPermitted,
+        "Subject {subject} is not in import mode."
+    );
+    let is_open = state.mode(Some(subject)) == Mode::Readwrite;
+    require!(
+        is_open,
+        NotPermitted,
+        "Subject {subject} is in import mode, so the schema needs an id."
+    );
+    for reference in &definition.references {
+        let found = state.version(&reference.subject, Some(reference.version), false);
+        require!(
+            found.is_ok(),
+            InvalidSchema,
+            "The reference {} is deleted.",
+            reference.name
+        );
+    }
+    let number = next_version(state, subject)?;
+    let is_next = request.version.is_none_or(|it| it == number);
+    require!(
+        is_next,
+        InvalidSchema,
+        "The next version of {subject} is {number}."
+    );
+    let problems = candidate.problems(state, subject, None).join("; ");
+    require!(
+        problems.is_empty(),
+        Incompatible,
+        "Schema being registered is incompatible with an earlier schema for subject \"{subject}\" at the level {}: {problems}",
+        json!(state.level(Some(subject)))
+    );
+    let fingerprint = candidate.schema.fingerprint();
+    let known = state
+        .ids()
+        .find(|id| state.is_same(*id, definition, fingerprint));
+    let id = known.or(state.highest_id.checked_add(1));
+    let version = Version {
+        number,
+        id: id.ok_or_else(|| Code::NotPermitted.error("All ids are used up."))?,
+        is_deleted: false,
+    };
+    // An id keeps its text.
+    let definition = state.definition(version.id).map_or(definition, |it| it);
+    Ok(Plan {
+        records: vec![version_record(subject, version, definition)],
+        response: version_json(subject, version, definition),
+    })
+}
+
+/// It also takes a schema that only the other registry can parse, because records have its id.
+fn import(state: &State, subject: &str, request: &Registration, id: i32) -> Outcome<Plan> {
+    check_size(&request.definition)?;
+    let candidate = Candidate::new(state, &request.definition).ok();
+    let mut definition = candidate
+        .as_ref()
+        .map_or(&request.definition, |it| &it.definition);
+    if let Some(known) = state.definition(id) {
+        let is_same = |it: &Candidate| state.is_same(id, definition, it.schema.fingerprint());
+        let is_same = **known == *definition || candidate.as_ref().is_some_and(is_same);
+        require!(
+            is_same,
+            NotPermitted,
+            "Overwrite new schema with id {id} is not permitted."
+        );
+        definition = known;
+    }
+    let is_wanted = |it: &Version| {
+        request
+            .version
+            .map_or(it.id == id, |number| it.number == number)
+    };
+    let known = state.versions_of(subject).find(is_wanted);
+    let next = next_version(state, subject)?;
+    let version = known.unwrap_or(Version {
+        number: request.version.unwrap_or(next),
+        id,
+        is_deleted: false,
+    });
+    let number = version.number;
+    require!(
+        version.id == id,
+        NotPermitted,
+        "Version {number} of {subject} has the id {}.",
+        version.id
+    );
+    let record = known
+        .is_none()
+        .then(|| version_record(subject, version, definition));
+    Ok(Plan {
+        records: Vec::from_iter(record),
+        response: version_json(subject, version, definition),
+    })
+}
+
+pub(crate) fn delete_subject(state: &State, subject: &str, is_permanent: bool) -> Outcome<Plan> {
+    state.version(subject, None, true)?;
+    let has_live = state.version(subject, None, false).is_ok();
+    require!(
+        !(is_permanent && has_live),
+        SubjectNotSoftDeleted,
+        "Subject '{subject}' was not deleted first before being permanently deleted."
+    );
+    require!(
+        is_permanent || has_live,
+        SubjectSoftDeleted,
+        "Subject '{subject}' was soft deleted. Set permanent=true to delete permanently."
+    );
+    let versions = Vec::from_iter(
+        state
+            .versions_of(subject)
+            .filter(|it| it.is_deleted == is_permanent),
+    );
+    Ok(Plan {
+        records: delete(state, subject, &versions)?,
+        response: versions.iter().map(|it| it.number).collect(),
+    })
+}
+
+pub(crate) fn delete_version(
+    state: &State,
+    subject: &str,
+    number: Option<i32>,
+    is_permanent: bool,
+) -> Outcome<Plan> {
+    let version = state.version(subject, number, is_permanent || number.is_some())?;
+    let number = version.number;
+    require!(
+        !is_permanent || version.is_deleted,
+        VersionNotSoftDeleted,
+        "Subject '{subject}' Version {number} was not deleted first before being permanently deleted."
+    );
+    require!(
+        is_permanent || !version.is_deleted,
+        VersionSoftDeleted,
+        "Subject '{subject}' Version {number} was soft deleted. Set permanent=true to delete permanently."
+    );
+    Ok(Plan {
+        records: delete(state, subject, &[version])?,
+        response: number.into(),
+    })
+}
+
+/// Soft deletes live versions, or erases soft deleted ones.
+fn delete(state: &State, subject: &str, versions: &[Version]) -> Outcome<Vec<Record>> {
+    check_writable(state, Some(subject))?;
+    let is_permanent = versions.iter().all(|it| it.is_deleted);
+    let stays = |(other, version): (&str, Version)| {
+        let goes = other == subject && versions.iter().any(|it| it.number == version.number);
+        !goes && (is_permanent || !version.is_deleted)
+    };
+    let mut records = Vec::new();
+    for version in versions {
+        let number = version.number;
+        let mut referrers = state.referrers_of(subject, number);
+        if let Some(id) = referrers.find(|id| state.uses_of(*id).any(stays)) {
+            let text = format!("The schema with id {id} refers to version {number} of {subject}.");
+            return Err(Code::ReferenceExists.error(text));
+        }
+        records.push(if is_permanent {
+            Record::tombstone(Key::of_version(subject, number))
+        } else {
+            let deleted = Version {
+                is_deleted: true,
+                ..*version
+            };
+            version_record(subject, deleted, state.definition_of(*version))
+        });
+    }
+    if is_permanent {
+        // Compaction removes the only other record of the id.
+        let key = Key::of(KeyType::Noop, Some(HIGHEST_ID_SUBJECT));
+        records.push(Record::new(key, json!({"id": state.highest_id})));
+        if state.versions_of(subject).count() == versions.len() {
+            let settings = [KeyType::Config, KeyType::Mode, KeyType::DeleteSubject];
+            records.extend(settings.map(|it| Record::tombstone(Key::of(it, Some(subject)))));
+        }
+    }
+    Ok(records)
+}
+
+pub(crate) fn config_json(state: &State, subject: Option<&str>, or_global: bool) -> Outcome<Value> {
+    let own = state.own_config(subject);
+    if let Some(subject) = subject.filter(|_| !or_global) {
+        require!(
+            own.is_some(),
+            ConfigNotSet,
+            "Subject '{subject}' does not have subject-level compatibility configured."
+        );
+    }
+    Ok(json!(Config {
+        level: Some(state.level(subject)),
+        ..own.or(state.own_config(None)).unwrap_or_default()
+    }))
+}
+
+/// `None` deletes the config.
+pub(crate) fn set_config(
+    state: &State,
+    subject: Option<&str>,
+    new: Option<Config>,
+) -> Outcome<Plan> {
+    check_writable(state, subject)?;
+    let key = Key::of(KeyType::Config, subject);
+    let Some(new) = new else {
+        let old = config_json(state, subject, false);
+        return Ok(Plan {
+            response: old.map_err(|error| Code::SubjectNotFound.error(error.message))?,
+            records: vec![Record::tombstone(key)],
+        });
+    };
+    let level = new.level.unwrap_or(state.level(subject));
+    let stored = Config {
+        level: Some(level),
+        normalize: new
+            .normalize
+            .or(state.own_config(subject).and_then(|it| it.normalize)),
+    };
+    let mut response = json!({"compatibility": level});
+    if let Some(normalize) = new.normalize {
+        response["normalize"] = normalize.into();
+    }
+    Ok(Plan {
+        records: vec![Record::new(key, stored)],
+        response,
+    })
+}
+
+pub(crate) fn mode_json(state: &State, subject: Option<&str>, or_global: bool) -> Outcome<Value> {
+    if let Some(subject) = subject.filter(|_| !or_global) {
+        let is_set = state.own_mode(Some(subject)).is_some();
+        require!(
+            is_set,
+            ModeNotSet,
+            "Subject '{subject}' does not have subject-level mode configured."
+        );
+    }
+    Ok(json!({"mode": state.mode(subject)}))
+}
+
+pub(crate) fn set_mode(
+    state: &State,
+    subject: Option<&str>,
+    mode: Mode,
+    is_forced: bool,
+) -> Outcome<Plan> {
+    if mode == Mode::Import && !is_forced && state.mode(subject) != Mode::Import {
+        let is_empty = match subject {
+            Some(subject) => state.version(subject, None, false).is_err(),
+            None => state.versions_with_prefix("").all(|(_, it)| it.is_deleted),
+        };
+        require!(
+            is_empty,
+            NotPermitted,
+            "Cannot import since found existing subjects. Set force=true to import anyway."
+        );
+    }
+    let stored = json!({"subject": subject, "mode": mode});
+    Ok(Plan {
+        records: vec![Record::new(Key::of(KeyType::Mode, subject), stored)],
+        response: json!({"mode": mode}),
+    })
+}
+
+pub(crate) fn delete_mode(state: &State, subject: Option<&str>) -> Outcome<Plan> {
+    let old = mode_json(state, subject, false);
+    Ok(Plan {
+        response: old.map_err(|error| Code::SubjectNotFound.error(error.message))?,
+        records: vec![Record::tombstone(Key::of(KeyType::Mode, subject))],
+    })
+}
+
+#[cfg(test)]
+mod tests;

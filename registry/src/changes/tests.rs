@@ -1,0 +1,89 @@
+use super::*;
+use crate::schema::SchemaType;
+use std::collections::BTreeMap;
+
+/// A state, and the topic that is left of its records after compaction.
+#[derive(Default)]
+struct Registry {
+    state: State,
+    compacted: BTreeMap<Vec<u8>, Vec<u8>>,
+}
+
+impl Registry {
+    fn apply(&mut self, plan: Plan) -> Value {
+        for Record { key, value } in plan.records {
+            let value = value.map(|it| it.to_string().into_bytes());
+            self.state.apply(&key.to_bytes(), value.as_deref()).unwrap();
+            match value {
+                Some(value) => self.compacted.insert(key.to_bytes(), value),
+                None => self.compacted.remove(&key.to_bytes()),
+            };
+        }
+        plan.response
+    }
+
+    fn register(&mut self, subject: &str, text: &str) -> Value {
+        let request = Registration {
+            definition: Definition {
+                schema_type: SchemaType::Avro,
+                references: Vec::new(),
+                text: text.to_owned(),
+            },
+            id: None,
+            version: None,
+        };
+        self.apply(register(&self.state, subject, &request).unwrap())
+    }
+
+    fn restart(&mut self) {
+        self.state = State::default();
+        for (key, value) in &self.compacted {
+            self.state.apply(key, Some(value)).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_record_has_the_bytes_of_other_registries() {
+    let mut registry = Registry::default();
+    registry.register("a", r#""int""#);
+    let (key, value) = registry.compacted.pop_first().unwrap();
+    assert_eq!(
+        key,
+        br#"{"keytype":"SCHEMA","subject":"a","version":1,"magic":1}"#
+    );
+    let expected =
+        json!({"subject": "a", "version": 1, "id": 1, "schema": "\"int\"", "deleted": false});
+    assert_eq!(serde_json::from_slice::<Value>(&value).unwrap(), expected);
+}
+
+#[test]
+fn an_erased_id_is_not_reused_after_compaction() {
+    let mut registry = Registry::default();
+    assert_eq!(registry.register("a", r#""int""#)["id"], 1);
+    for is_permanent in [false, true] {
+        registry.apply(delete_subject(&registry.state, "a", is_permanent).unwrap());
+    }
+    registry.restart();
+    assert_eq!(registry.state.schema_count(), 0);
+    assert_eq!(registry.register("a", r#""string""#)["id"], 2);
+}
+
+#[test]
+fn a_soft_deleted_schema_comes_back_with_its_id_and_a_new_version() {
+    let mut registry = Registry::default();
+    registry.register("a", r#""int""#);
+    registry.apply(delete_version(&registry.state, "a", Some(1), false).unwrap());
+    registry.restart();
+    let again = registry.register("a", r#"{"type": "int"}"#);
+    assert_eq!((&again["id"], &again["version"]), (&json!(1), &json!(2)));
+}
+
+#[test]
+fn the_id_of_an_unreadable_record_is_not_given_out() {
+    let mut registry = Registry::default();
+    let key = Key::of_version("a", 1).to_bytes();
+    let value = br#"{"subject":"a","version":1,"id":7,"schema":"","schemaType":"XML"}"#;
+    assert!(registry.state.apply(&key, Some(value)).is_err());
+    assert_eq!(registry.register("b", r#""int""#)["id"], 8);
+}

@@ -1,0 +1,113 @@
+//! Parses JSON Schemas, and validates values.
+
+use super::{Dependency, parse_json};
+use anyhow::{Context, Result, anyhow, ensure};
+use jsonschema::{Draft, Validator};
+use serde_json::Value;
+
+/// The member of `definitions` that holds a dependency begins with this.
+const DEPENDENCY_PREFIX: &str = "millrace-reference-";
+/// The members of these are schemas, whatever their names.
+const SCHEMA_MAPS: [&str; 6] = [
+    "properties",
+    "patternProperties",
+    "definitions",
+    "$defs",
+    "dependencies",
+    "dependentSchemas",
+];
+const DATA_KEYWORDS: [&str; 4] = ["const", "enum", "default", "examples"];
+
+pub(super) struct Json {
+    /// It contains its dependencies, so two documents may have different versions of one URL.
+    pub(super) document: Value,
+    pub(super) draft: Draft,
+    validator: Validator,
+    pub(super) normal_form: String,
+}
+
+impl Json {
+    pub(super) fn parse(text: &str, dependencies: &[Dependency]) -> Result<Json> {
+        let mut document = parse_json(text)?;
+        let normal_form = document.to_string();
+        link(&mut document, "", dependencies);
+        for (index, Dependency { name, definition }) in dependencies.iter().enumerate() {
+            let mut embedded = parse_json(&definition.text).with_context(|| name.clone())?;
+            link(&mut embedded, &pointer_of(index), dependencies);
+            if let Value::Object(members) = &mut embedded {
+                members.retain(|key, _| !matches!(key.as_str(), "$id" | "id" | "$schema"));
+            }
+            let members = document.as_object_mut().context("it is not an object")?;
+            let definitions = members.entry("definitions").or_insert(Value::Null);
+            ensure!(
+                definitions.is_object() || definitions.is_null(),
+                "`definitions` is not an object"
+            );
+            definitions[format!("{DEPENDENCY_PREFIX}{index}")] = embedded;
+        }
+        // Without `$schema`, Confluent's serializers assume this draft too.
+        let draft = Draft::Draft7.detect(&document);
+        let options = jsonschema::options().with_draft(draft).offline();
+        let validator = options
+            .build(&document)
+            .map_err(|error| anyhow!("{error}"))?;
+        Ok(Json {
+            document,
+            draft,
+            validator,
+            normal_form,
+        })
+    }
+
+    pub(super) fn encode(&self, value: &Value, bytes: &mut Vec<u8>) -> Result<()> {
+        let validated = self.validator.validate(value);
+        validated.map_err(|error| anyhow!("at #{}: {error}", error.instance_path()))?;
+        Ok(serde_json::to_writer(bytes, value)?)
+    }
+}
+
+fn pointer_of(dependency: usize) -> String {
+    format!("/definitions/{DEPENDENCY_PREFIX}{dependency}")
+}
+
+/// Makes each `$ref` point into the combined document. `own` is where this schema goes in it.
+fn link(schema: &mut Value, own: &str, dependencies: &[Dependency]) {
+    let members = match schema {
+        Value::Array(items) => return items.iter_mut().for_each(|it| link(it, own, dependencies)),
+        Value::Object(members) => members,
+        _ => return,
+    };
+    for (key, member) in members {
+        match (key.as_str(), member) {
+            ("$ref", Value::String(target)) => {
+                if let Some(linked) = linked(target, own, dependencies) {
+                    *target = linked;
+                }
+            }
+            (key, Value::Object(schemas)) if SCHEMA_MAPS.contains(&key) => {
+                (schemas.values_mut()).for_each(|it| link(it, own, dependencies));
+            }
+            (key, _) if DATA_KEYWORDS.contains(&key) => {}
+            (_, member) => link(member, own, dependencies),
+        }
+    }
+}
+
+fn linked(target: &str, own: &str, dependencies: &[Dependency]) -> Option<String> {
+    let (url, fragment) = target.split_once('#').unwrap_or((target, ""));
+    let document = if url.is_empty() {
+        own.to_owned()
+    } else {
+        // A relative URL may stand for the whole one, which is the reference's name.
+        let suffix = format!("/{}", url.trim_start_matches("./"));
+        let names = || dependencies.iter().map(|it| format!("/{}", it.name));
+        let exact = dependencies.iter().position(|it| it.name == url);
+        pointer_of(exact.or_else(|| names().position(|it| it.ends_with(&suffix)))?)
+    };
+    let is_anchor = !fragment.is_empty() && !fragment.starts_with('/');
+    Some(if is_anchor {
+        format!("#{fragment}")
+    } else {
+        format!("#{document}{fragment}")
+    })
+}

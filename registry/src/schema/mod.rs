@@ -1,0 +1,258 @@
+//! Schemas of all three formats. Nothing here reads a file or the network.
+
+mod avro;
+mod avro_compatibility;
+mod json;
+mod json_compatibility;
+mod protobuf;
+
+use anyhow::{Context, Result, bail, ensure};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+use std::sync::Arc;
+
+pub(crate) const SCHEMA_BYTES_MAX: usize = 1 << 20;
+/// With all that it refers to, directly or not.
+const TOTAL_BYTES_MAX: usize = 4 << 20;
+pub(crate) const REFERENCES_MAX: usize = 256;
+const REFERENCE_DEPTH_MAX: usize = 32;
+/// Of objects and arrays in JSON, or of brackets in Protobuf.
+const NESTING_MAX: usize = 100;
+/// A refusal names at most this many.
+const PROBLEMS_MAX: usize = 10;
+
+/// The libraries recurse along chains of named types. Only the part in use takes memory.
+pub const STACK_BYTES: usize = 256 << 20;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "UPPERCASE")]
+pub enum SchemaType {
+    #[default]
+    Avro,
+    Protobuf,
+    Json,
+}
+
+impl SchemaType {
+    fn is_avro(&self) -> bool {
+        *self == SchemaType::Avro
+    }
+}
+
+/// A schema as the API and the topic have it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Definition {
+    #[serde(rename = "schemaType", default, deserialize_with = "null_as_default")]
+    #[serde(skip_serializing_if = "SchemaType::is_avro")]
+    pub schema_type: SchemaType,
+    #[serde(default, deserialize_with = "null_as_default")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub references: Vec<Reference>,
+    #[serde(rename = "schema")]
+    pub text: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Reference {
+    /// An Avro type, a Protobuf import or the URL of a `$ref`.
+    pub name: String,
+    pub subject: String,
+    pub version: i32,
+}
+
+fn null_as_default<'a, D, T>(deserializer: D) -> Result<T, D::Error>
+where
+    D: Deserializer<'a>,
+    T: Deserialize<'a> + Default,
+{
+    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
+}
+
+/// Finds the schema that a reference names.
+pub type Lookup<'a> = dyn FnMut(&Reference) -> Result<Arc<Definition>> + 'a;
+
+struct Dependency {
+    name: String,
+    definition: Arc<Definition>,
+}
+
+/// Equal for texts that differ only in layout, order or spelling.
+pub(crate) type Fingerprint = [u8; 32];
+
+pub struct Schema(Format);
+
+enum Format {
+    Avro(Box<avro::Avro>),
+    Protobuf(protobuf::Protobuf),
+    Json(json::Json),
+}
+
+impl Schema {
+    pub fn parse(definition: &Definition, lookup: &mut Lookup<'_>) -> Result<Schema> {
+        let mut resolver = Resolver {
+            lookup,
+            found: Vec::new(),
+            path: Vec::new(),
+            bytes: definition.text.len(),
+        };
+        resolver.add_references_of(definition)?;
+        let text = &definition.text;
+        let dependencies = &resolver.found;
+        Ok(Schema(match definition.schema_type {
+            SchemaType::Avro => Format::Avro(Box::new(avro::Avro::parse(text, dependencies)?)),
+            SchemaType::Protobuf => {
+                Format::Protobuf(protobuf::Protobuf::parse(text, dependencies)?)
+            }
+            SchemaType::Json => Format::Json(json::Json::parse(text, dependencies)?),
+        }))
+    }
+
+    pub(crate) fn fingerprint(&self) -> Fingerprint {
+        let normal_form = match &self.0 {
+            Format::Avro(schema) => &schema.normal_form,
+            Format::Protobuf(schema) => &schema.normal_form,
+            Format::Json(schema) => &schema.normal_form,
+        };
+        Sha256::digest(normal_form).into()
+    }
+
+    /// The text to store, if the client has sent a Protobuf descriptor.
+    pub(crate) fn source_of_descriptor(&self) -> Option<&str> {
+        match &self.0 {
+            Format::Protobuf(schema) if schema.is_from_descriptor => Some(&schema.normal_form),
+            Format::Avro(_) | Format::Protobuf(_) | Format::Json(_) => None,
+        }
+    }
+
+    /// In Base64. Only Protobuf has one.
+    pub(crate) fn descriptor(&self) -> Option<String> {
+        match &self.0 {
+            Format::Protobuf(schema) => Some(schema.descriptor()),
+            Format::Avro(_) | Format::Json(_) => None,
+        }
+    }
+
+    /// Why this schema cannot read all data of `writer`. Each text names a place and a rule.
+    pub(crate) fn problems_reading(&self, writer: &Schema) -> Vec<String> {
+        let mut problems = match (&self.0, &writer.0) {
+            (Format::Avro(reader), Format::Avro(writer)) => {
+                avro_compatibility::problems(reader, writer)
+            }
+            (Format::Protobuf(reader), Format::Protobuf(writer)) => reader.problems_reading(writer),
+            (Format::Json(reader), Format::Json(writer)) => {
+                json_compatibility::problems(reader, writer)
+            }
+            _ => vec![problem(
+                "the schema",
+                "SCHEMA_TYPE_CHANGED",
+                "its format differs",
+            )],
+        };
+        problems.truncate(PROBLEMS_MAX);
+        problems
+    }
+
+    /// `payload` is what follows the id.
+    pub fn decode(&self, payload: &[u8]) -> Result<Value> {
+        match &self.0 {
+            Format::Avro(schema) => schema.decode(payload),
+            Format::Protobuf(schema) => schema.decode(payload),
+            Format::Json(_) => Ok(serde_json::from_slice(payload)?),
+        }
+    }
+
+    /// Appends what follows the id. `message` names a Protobuf message other than the first.
+    pub fn encode(&self, value: &Value, message: Option<&str>, bytes: &mut Vec<u8>) -> Result<()> {
+        match &self.0 {
+            Format::Protobuf(schema) => schema.encode(value, message, bytes),
+            _ if message.is_some() => bail!("only a Protobuf schema has messages"),
+            Format::Avro(schema) => schema.encode(value, bytes),
+            Format::Json(schema) => schema.encode(value, bytes),
+        }
+    }
+}
+
+fn problem(place: &str, rule: &str, explanation: &str) -> String {
+    format!("{place}: {explanation} ({rule})")
+}
+
+/// Collects all that a schema refers to, each after its own references.
+struct Resolver<'a, 'b> {
+    lookup: &'a mut Lookup<'b>,
+    found: Vec<Dependency>,
+    path: Vec<Reference>,
+    bytes: usize,
+}
+
+impl Resolver<'_, '_> {
+    fn add_references_of(&mut self, definition: &Definition) -> Result<()> {
+        ensure!(
+            definition.references.len() <= REFERENCES_MAX,
+            "it has more than {REFERENCES_MAX} references"
+        );
+        for reference in &definition.references {
+            if self.found.iter().any(|it| it.name == reference.name) {
+                continue;
+            }
+            let Reference {
+                name,
+                subject,
+                version,
+            } = reference;
+            let is_same = |it: &Reference| it.subject == *subject && it.version == *version;
+            ensure!(
+                !self.path.iter().any(is_same),
+                "its references form a cycle through version {version} of {subject}"
+            );
+            ensure!(
+                self.path.len() < REFERENCE_DEPTH_MAX,
+                "its references are more than {REFERENCE_DEPTH_MAX} levels deep"
+            );
+            let found = (self.lookup)(reference);
+            let found = found.with_context(|| format!("cannot resolve the reference {name}"))?;
+            ensure!(
+                found.schema_type == definition.schema_type,
+                "the reference {name} has another format"
+            );
+            self.bytes += found.text.len();
+            ensure!(
+                self.bytes <= TOTAL_BYTES_MAX,
+                "with its references, it is larger than {} MiB",
+                TOTAL_BYTES_MAX >> 20
+            );
+            self.path.push(reference.clone());
+            self.add_references_of(&found)?;
+            self.path.pop();
+            ensure!(
+                self.found.len() < REFERENCES_MAX,
+                "it refers to more than {REFERENCES_MAX} schemas"
+            );
+            self.found.push(Dependency {
+                name: name.clone(),
+                definition: found,
+            });
+        }
+        Ok(())
+    }
+}
+
+fn parse_json(text: &str) -> Result<Value> {
+    fn depth(value: &Value) -> usize {
+        let inner = match value {
+            Value::Array(items) => items.iter().map(depth).max(),
+            Value::Object(members) => members.values().map(depth).max(),
+            _ => return 0,
+        };
+        inner.unwrap_or(0) + 1
+    }
+    let value = serde_json::from_str(text).context("it is not JSON, or is nested too deeply")?;
+    ensure!(
+        depth(&value) <= NESTING_MAX,
+        "it is nested more than {NESTING_MAX} levels deep"
+    );
+    Ok(value)
+}
+
+#[cfg(test)]
+mod tests;

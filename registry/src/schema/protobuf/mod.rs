@@ -1,0 +1,184 @@
+//! Compiles Protobuf schemas, and converts their messages to and from JSON.
+
+mod compatibility;
+mod printer;
+
+use super::{Dependency, NESTING_MAX};
+use anyhow::{Context, Result, anyhow, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use prost_reflect::prost::{Message, encoding};
+use prost_reflect::{DynamicMessage, FileDescriptor, MessageDescriptor, SerializeOptions};
+use protox::file::{File, FileResolver, GoogleFileResolver};
+use serde_json::Value;
+use std::collections::HashMap;
+use std::path::Path;
+
+const OWN_NAME: &str = "millrace-schema.proto";
+
+macro_rules! built_in {
+    ($($name:literal),*) => {
+        &[$(($name, include_str!(concat!("../../../protos/", $name)))),*]
+    };
+}
+
+/// Confluent's serializers register no reference for these, nor for `google/protobuf`.
+const BUILT_IN: &[(&str, &str)] = built_in![
+    "confluent/meta.proto",
+    "confluent/type/decimal.proto",
+    "google/type/date.proto",
+    "google/type/dayofweek.proto",
+    "google/type/decimal.proto",
+    "google/type/interval.proto",
+    "google/type/latlng.proto",
+    "google/type/money.proto",
+    "google/type/timeofday.proto"
+];
+
+pub(super) struct Protobuf {
+    file: FileDescriptor,
+    pub(super) normal_form: String,
+    /// Some clients send a `FileDescriptorProto` in Base64.
+    pub(super) is_from_descriptor: bool,
+}
+
+/// The only files that an import can name.
+struct Sources {
+    own: File,
+    texts: HashMap<String, String>,
+}
+
+impl FileResolver for Sources {
+    fn resolve_path(&self, _: &Path) -> Option<String> {
+        Some(self.own.name().to_owned())
+    }
+
+    fn open_file(&self, name: &str) -> Result<File, protox::Error> {
+        if name == self.own.name() {
+            return Ok(self.own.clone());
+        }
+        let built_in = || BUILT_IN.iter().find(|it| it.0 == name).map(|it| it.1);
+        let text = self.texts.get(name).map(String::as_str).or_else(built_in);
+        GoogleFileResolver::new()
+            .open_file(name)
+            .or_else(|missing| match text {
+                Some(text) => File::from_source(name, text),
+                None => Err(missing),
+            })
+    }
+}
+
+impl Protobuf {
+    pub(super) fn parse(text: &str, dependencies: &[Dependency]) -> Result<Protobuf> {
+        let mut texts = HashMap::new();
+        for Dependency { name, definition } in dependencies {
+            check_nesting(&definition.text)?;
+            texts.insert(name.clone(), definition.text.clone());
+        }
+        check_nesting(text)?;
+        let descriptor = BASE64_STANDARD.decode(text).ok();
+        let own = match &descriptor {
+            Some(bytes) => File::decode_file_descriptor_proto(bytes.as_slice())?,
+            None => File::from_source(OWN_NAME, text).map_err(explain)?,
+        };
+        let name = own.name().to_owned();
+        let mut compiler = protox::Compiler::with_file_resolver(Sources { own, texts });
+        compiler.open_file(OWN_NAME).map_err(explain)?;
+        let file = compiler.descriptor_pool().get_file_by_name(&name);
+        let file = file.context("the descriptor has no name")?;
+        let normal_form = printer::print(&file)?;
+        if descriptor.is_some() {
+            // The text is what gets stored.
+            let parsed = Protobuf::parse(&normal_form, dependencies)?;
+            return Ok(Protobuf {
+                is_from_descriptor: true,
+                ..parsed
+            });
+        }
+        Ok(Protobuf {
+            file,
+            normal_form,
+            is_from_descriptor: false,
+        })
+    }
+
+    pub(super) fn descriptor(&self) -> String {
+        BASE64_STANDARD.encode(self.file.encode_to_vec())
+    }
+
+    pub(super) fn problems_reading(&self, writer: &Protobuf) -> Vec<String> {
+        compatibility::problems(&self.file, &writer.file)
+    }
+
+    /// The payload begins with the path to its message: a count and so many indexes, all zigzag
+    /// varints. A count of 0 stands for the first message.
+    pub(super) fn decode(&self, mut payload: &[u8]) -> Result<Value> {
+        let mut next = || {
+            let number = encoding::decode_varint(&mut payload)?;
+            ensure!(number % 2 == 0, "a message index is negative");
+            Ok(usize::try_from(number / 2)?)
+        };
+        let count = next()?;
+        let first = if count == 0 { 0 } else { next()? };
+        let mut message = self.file.messages().nth(first);
+        for _ in 1..count {
+            let index = next()?;
+            message = message.and_then(|it| it.child_messages().nth(index));
+        }
+        let message = message.context("the schema has no message with its indexes")?;
+        let options = SerializeOptions::new().use_proto_field_name(true);
+        let options = options.skip_default_fields(false);
+        let decoded = DynamicMessage::decode(message, payload)?;
+        Ok(decoded.serialize_with_options(serde_json::value::Serializer, &options)?)
+    }
+
+    pub(super) fn encode(
+        &self,
+        value: &Value,
+        name: Option<&str>,
+        bytes: &mut Vec<u8>,
+    ) -> Result<()> {
+        let message = self.message(name)?;
+        // In a descriptor's path, each index follows the number of its list.
+        let mut indexes = Vec::from_iter(message.path().iter().skip(1).step_by(2).copied());
+        if indexes == [0] {
+            indexes.clear();
+        }
+        encoding::encode_varint(indexes.len() as u64 * 2, bytes);
+        for index in indexes {
+            encoding::encode_varint(u64::from(index.unsigned_abs()) * 2, bytes);
+        }
+        Ok(DynamicMessage::deserialize(message, value)?.encode(bytes)?)
+    }
+
+    fn message(&self, name: Option<&str>) -> Result<MessageDescriptor> {
+        let Some(name) = name else {
+            return (self.file.messages().next()).context("the schema has no message");
+        };
+        let names = [
+            name.to_owned(),
+            format!("{}.{name}", self.file.package_name()),
+        ];
+        let pool = self.file.parent_pool();
+        let mut found = names.iter().filter_map(|it| pool.get_message_by_name(it));
+        let found = found.find(|it| it.parent_file() == self.file);
+        found.with_context(|| format!("the schema has no message {name}"))
+    }
+}
+
+/// The `Debug` form has the line and the column.
+fn explain(error: protox::Error) -> anyhow::Error {
+    anyhow!("{}", format!("{error:?}").replace(OWN_NAME, "schema"))
+}
+
+/// The parser limits the nesting of messages, but not that of an option's value.
+fn check_nesting(text: &str) -> Result<()> {
+    let mut depth = 0_usize;
+    for byte in text.bytes() {
+        depth = (depth + usize::from(byte == b'{')).saturating_sub(usize::from(byte == b'}'));
+        ensure!(
+            depth <= NESTING_MAX,
+            "it is nested more than {NESTING_MAX} levels deep"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,173 @@
+"""The registry's REST API: Confluent's responses and error codes, and the limits of a schema."""
+
+import json
+import socket
+
+import pytest
+
+from registries import Api, definition, record, serving
+
+NOTE = {"name": "note", "type": "string"}
+OPTIONAL_NOTE = NOTE | {"default": ""}
+NUMBERED_NOTE = {"name": "note", "type": "long", "default": 0}
+
+
+@pytest.fixture(scope="module")
+def api(cluster):
+    with serving(cluster.bootstrap, cluster.logs / "registry.log") as instance:
+        yield instance
+
+
+def test_a_schema_has_one_id_in_every_spelling_and_subject(api, topic):
+    schema = record("Spelled") | {"namespace": "shop"}
+    schema_id = api.register(topic, schema)
+    respelled = {"fields": [{"type": {"type": "long"}, "name": "id"}], "name": "shop.Spelled", "type": "record"}
+    assert api.register(topic, json.dumps(respelled, indent=2)) == api.register(f"{topic}-other", respelled) == schema_id
+    assert api.register(topic, schema | {"doc": "Another text is another schema."}) > schema_id
+
+    assert api.get(f"/schemas/ids/{schema_id}") == {"schema": json.dumps(schema)}
+    assert api.get(f"/subjects/{topic}/versions") == [1, 2]
+    assert api.get(f"/subjects/{topic}/versions/1/schema") == schema
+    assert api.get(f"/schemas/ids/{schema_id}/versions") == [{"subject": name, "version": 1} for name in (topic, f"{topic}-other")]
+    found = api.call("POST", f"/subjects/{topic}?normalize=true", definition(respelled))
+    assert found == {"subject": topic, "version": 1, "id": schema_id, "schema": json.dumps(schema)}
+    assert api.get(f"/subjects?subjectPrefix={topic}") == [topic, f"{topic}-other"]
+
+
+@pytest.mark.parametrize(("method", "path", "body", "code"), [
+    ("GET", "/subjects/absent/versions", None, 40401),
+    ("GET", "/subjects/known/versions/9", None, 40402),
+    ("GET", "/subjects/known/versions/0", None, 42202),
+    ("GET", "/schemas/ids/999999", None, 40403),
+    ("GET", "/config/known", None, 40408),
+    ("GET", "/mode/known", None, 40409),
+    ("POST", "/subjects/known", definition('"int"'), 40403),
+    ("POST", "/subjects/known/versions", definition("{"), 42201),
+    ("POST", "/subjects/known/versions", definition("{}", "XML"), 42201),
+    ("POST", "/subjects/known/versions", definition(record("Known", NOTE | {"default": 1})), 42201),
+    ("POST", "/subjects/known/versions", definition('"int"', id=77), 42205),
+    ("POST", "/subjects/known/versions", definition('"int"', ruleSet={"domainRules": [{"name": "rule"}]}), 42210),
+    ("POST", "/subjects/known/versions", b"[", 400),
+    ("POST", "/subjects/:.other:known/versions", definition('"int"'), 42208),
+    ("GET", "/exporters", None, 42205),
+    ("PUT", "/config", {"compatibility": "SIDEWAYS"}, 42203),
+    ("PUT", "/mode", {"mode": "CLOSED"}, 42204),
+    ("PUT", "/mode/known", {"mode": "IMPORT"}, 42205),
+    ("DELETE", "/subjects/known?permanent=true", None, 40405),
+    ("DELETE", "/subjects/known/versions/1?permanent=true", None, 40407),
+])
+def test_error_codes(api, method, path, body, code):
+    api.register("known", record("Known"))
+    refusal = api.refusal(method, path, body)
+    assert (refusal.code, refusal.status) == (code, int(str(code)[:3])), refusal.message
+
+
+@pytest.mark.parametrize(("level", "accepted"), [
+    ("NONE", "required removed retyped"),
+    ("BACKWARD", "removed retyped"),
+    ("BACKWARD_TRANSITIVE", "removed"),
+    ("FORWARD", "required retyped"),
+    ("FORWARD_TRANSITIVE", "required"),
+    ("FULL", "retyped"),
+    ("FULL_TRANSITIVE", ""),
+])
+def test_each_level_compares_its_versions_in_its_directions(api, topic, level, accepted):
+    api.register(topic, record("Order", OPTIONAL_NOTE))
+    api.register(topic, record("Order"))
+    assert api.call("PUT", f"/config/{topic}", {"compatibility": level}) == {"compatibility": level}
+    candidates = {
+        "required": record("Order", {"name": "total", "type": "long"}),
+        "removed": record("Order") | {"fields": []},
+        "retyped": record("Order", NUMBERED_NOTE),
+    }
+    path = f"/compatibility/subjects/{topic}/versions"
+    assert [name for name, schema in candidates.items() if api.call("POST", path, definition(schema))["is_compatible"]] == accepted.split()
+
+
+@pytest.mark.parametrize(("kind", "old", "new", "named"), [
+    ("AVRO", record(), record("Order", NOTE), "Order.note READER_FIELD_MISSING_DEFAULT_VALUE"),
+    ("PROTOBUF", 'syntax="proto3"; message A { int32 n = 1; }', 'syntax="proto3"; message A { string n = 1; }', "A.n FIELD_SCALAR_KIND_CHANGED"),
+    ("JSON", {"type": "object"}, {"type": "object", "required": ["note"]}, "#/properties/note REQUIRED_PROPERTY_ADDED"),
+    ("JSON", {"properties": {"n": {"maximum": 9}}}, {"properties": {"n": {"maximum": 5}}}, "#/properties/n `maximum` NARROWED"),
+])
+def test_a_refusal_names_the_field_and_the_rule(api, topic, kind, old, new, named):
+    api.register(topic, old, kind)
+    refusal = api.refusal("POST", f"/subjects/{topic}/versions", definition(new, kind))
+    assert refusal.status == 409
+    assert [word for word in named.split() if word not in refusal.message] == [], refusal.message
+
+
+def test_a_soft_deleted_schema_still_decodes_and_an_erased_id_is_not_reused(api, topic):
+    schema_id = api.register(topic, record("Deleted"))
+    assert api.call("DELETE", f"/subjects/{topic}") == [1]
+    assert topic not in api.get("/subjects")
+    assert topic in api.get("/subjects?deleted=true")
+    assert api.refusal("DELETE", f"/subjects/{topic}").code == 40404
+    assert api.get(f"/schemas/ids/{schema_id}")
+    assert api.call("DELETE", f"/subjects/{topic}?permanent=true") == [1]
+    assert api.refusal("GET", f"/schemas/ids/{schema_id}").code == 40403
+    assert api.register(topic, record("Later")) == schema_id + 1
+
+
+def test_a_version_stays_while_another_refers_to_it(api, topic):
+    api.register(topic, record("Item"))
+    references = [{"name": "Item", "subject": topic, "version": 1}]
+    cart = api.register(f"{topic}-cart", record("Cart", {"name": "item", "type": "Item"}), references=references)
+    assert api.get(f"/subjects/{topic}/versions/1/referencedby") == [cart]
+    assert api.refusal("DELETE", f"/subjects/{topic}/versions/1").code == 42206
+    api.call("DELETE", f"/subjects/{topic}-cart")
+    assert api.call("DELETE", f"/subjects/{topic}/versions/1") == 1
+
+
+def test_a_cycle_of_references_is_refused(api, topic):
+    for own, other, schema_id in (("a", "b", 500_001), ("b", "a", 500_002)):
+        api.call("PUT", f"/mode/{topic}-{own}", {"mode": "IMPORT"})
+        references = [{"name": other, "subject": f"{topic}-{other}", "version": 1}]
+        api.register(f"{topic}-{own}", {"$ref": other}, "JSON", references=references, id=schema_id)
+    assert "cycle" in api.refusal("POST", f"/subjects/{topic}/versions", definition({"$ref": "a"}, "JSON", references=references)).message
+
+
+def nested(depth, wrap, innermost):
+    for _ in range(depth):
+        innermost = wrap.replace("@", innermost)
+    return innermost
+
+
+@pytest.mark.parametrize(("body", "reason"), [
+    (definition(record() | {"doc": "x" * 2**20}), "larger than 1 MiB"),
+    (definition(nested(110, '{"type":"array","items":@}', '"int"')), "nested"),
+    (definition("[" * 500_000, "JSON"), "nested"),
+    (definition(nested(5_000, "message A { @ }", ""), "PROTOBUF"), "nested"),
+    (definition('"int"', references=[{"name": "a", "subject": "a", "version": 1}] * 257), "256 references"),
+    (definition('syntax="proto3"; import "/etc/hostname";', "PROTOBUF"), "Invalid schema"),
+], ids=range(6))
+def test_a_schema_past_a_limit_is_refused(api, topic, body, reason):
+    refusal = api.refusal("POST", f"/subjects/{topic}/versions", body)
+    assert refusal.status == 422
+    assert reason in refusal.message
+
+
+def test_a_ref_is_never_fetched(api, topic, tmp_path):
+    (file := tmp_path / "other.json").write_text("{}")
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        url = f"http://127.0.0.1:{server.getsockname()[1]}/other.json"
+        for target in (file.as_uri(), url):
+            assert api.refusal("POST", f"/subjects/{topic}/versions", definition({"$ref": target}, "JSON")).code == 42201
+        server.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            server.accept()
+
+
+def test_a_web_page_cannot_register_a_schema(api, topic):
+    form = Api(api.url)
+    form.headers = {"Content-Type": "text/plain"}
+    assert form.refusal("POST", f"/subjects/{topic}/versions", definition('"int"')).status == 415
+
+
+def test_the_metrics_count_schemas_and_responses(api, topic):
+    api.register(topic, '"string"')
+    page = api.exchange("GET", "/metrics")[1].decode()
+    count = len({it["id"] for it in api.get("/schemas?deleted=true")})
+    assert f"\nmillrace_registry_schemas {count}\n" in page
+    assert "\nmillrace_registry_topic_readable 1\n" in page
+    assert '\nmillrace_registry_responses_total{status="200"} ' in page

@@ -1,0 +1,147 @@
+"""Registries through kills, with another registry's topic, with logins, and under `millrace dev`."""
+
+import contextlib
+import http.client
+import itertools
+import json
+import os
+import signal
+import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+import millrace_command
+import record_karapace
+from cluster import running_cluster, wait_until
+from libraries import Confluent, Record, create_topic
+from registries import Api, Refused, definition, record, serving
+
+KARAPACE = json.loads(record_karapace.FILE.read_text())
+WRITERS = 6
+
+
+def test_no_id_is_lost_or_reused_through_kills(tmp_path):
+    acknowledged = []
+    is_over = threading.Event()
+
+    def write(writer):
+        for number in itertools.takewhile(lambda _: not is_over.is_set(), itertools.count()):
+            # Two writers send each schema, to different instances.
+            name = f"S{writer // 2}_{number}"
+            with contextlib.suppress(OSError, http.client.HTTPException):
+                try:
+                    schema_id = instances[(writer + number) % 3].register(name, record(name))
+                    acknowledged.append((schema_id, name))
+                    assert instances[(writer + number + 1) % 3].get(f"/subjects/{name}/versions/latest")["id"] == schema_id
+                except Refused as refusal:
+                    assert refusal.status >= 500, refusal
+
+    def wait_for_writes():
+        count = len(acknowledged) + 20
+        wait_until(lambda: len(acknowledged) >= count or any(it.done() for it in writers), "more registrations")
+
+    with running_cluster("--shards", 1, controllers=1, brokers=3) as cluster, contextlib.ExitStack() as stack:
+        instances = [stack.enter_context(serving(cluster.all_brokers, tmp_path / f"{number}.log")) for number in range(3)]
+        with ThreadPoolExecutor(WRITERS) as pool:
+            writers = [pool.submit(write, writer) for writer in range(WRITERS)]
+            try:
+                for number in list(range(3)) * int(os.environ.get("MILLRACE_KILLS", "1")):
+                    wait_for_writes()
+                    instances[number].restart()
+                    cluster.kill("broker", number + 1)
+                    wait_for_writes()
+                    cluster.start("broker", number + 1)
+                    paused = instances[number - 1].process
+                    paused.send_signal(signal.SIGSTOP)
+                    instances[number - 2].register(f"during-pause-{number}", '"int"')
+                    paused.send_signal(signal.SIGCONT)
+            finally:
+                is_over.set()
+            [it.result() for it in writers]
+        names = dict(acknowledged)
+        assert len(set(acknowledged)) == len(names) == len(set(names.values()))
+        instances[0].restart()
+        wait_until(instances[0].is_ready, "the registry")
+        for instance in instances:
+            stored = {it["id"]: it["subject"] for it in instance.get("/schemas")}
+            assert names.items() <= stored.items()
+
+
+def test_a_topic_that_karapace_wrote_opens_with_the_same_ids(tmp_path):
+    with running_cluster(controllers=1) as cluster:
+        create_topic(cluster.bootstrap, "_schemas", cleanup_policy="compact")
+        records = [Record(value and value.encode(), key.encode()) for key, value in KARAPACE["records"]]
+        Confluent().produce(cluster.bootstrap, "_schemas", records)
+        with serving(cluster.bootstrap, tmp_path / "log") as api:
+            assert {path: api.get(path) for path in KARAPACE["responses"]} == KARAPACE["responses"]
+            for subject, body, schema_id in KARAPACE["registrations"]:
+                assert api.call("POST", f"/subjects/{subject}/versions", body)["id"] == schema_id
+            assert api.register("new", record("New")) == KARAPACE["highest_id"] + 1
+
+            # Consumers go on without the brokers.
+            cluster.kill("broker")
+            assert api.get("/schemas/ids/1")
+
+
+@pytest.fixture
+def dev(monkeypatch):
+    monkeypatch.delenv("MILLRACE_DEV_NO_REGISTRY")
+    started = []
+
+    def start(*flags):
+        started.append(millrace_command.result("dev", "--temporary", "--detach", *flags))
+        return started[-1]
+
+    yield start
+    for cluster in started:
+        millrace_command.output("dev", "stop", "--data", cluster["data"])
+
+
+def test_dev_starts_a_registry_although_its_port_is_taken(dev):
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        cluster = dev("--registry-port", port)
+    assert not cluster["registry"].endswith(f":{port}")
+    api, profile = Api(cluster["registry"]), ["--profile", cluster["profile"]]
+    assert api.get("/subjects") == millrace_command.result("topic", "list", *profile) == []
+    api.register("orders-value", record())
+    millrace_command.output("dev", "kill", "registry", 1, "--data", cluster["data"])
+    millrace_command.output("dev", "start", "registry", 1, "--data", cluster["data"])
+    for flags in (profile, ["--bootstrap", cluster["bootstrap"]]):
+        assert [it["id"] for it in millrace_command.result("schema", "list", *flags)] == [1]
+    assert "protect" in millrace_command.error("topic", "delete", "_schemas", "--yes", *profile)
+
+
+def test_a_subject_has_the_permissions_of_its_topic(dev, tmp_path):
+    cluster = dev("--secure")
+    url, ca, profile = cluster["registry"], cluster["security"]["ca_file"], ["--profile", cluster["profile"]]
+    admin = Api(url, "admin:" + Path(cluster["security"]["password_file"]).read_text().strip(), ca)
+    hidden = admin.register("salaries-value", record("Salary"))
+    (password := tmp_path / "password").write_text("a password of alice")
+    millrace_command.output("user", "create", "alice", "--password-file", password, *profile)
+    millrace_command.output("acl", "create", "--allow-principal", "User:alice", "--operation", "write", "--topic", "orders", *profile)
+
+    for login in (None, "alice:wrong", "nobody:wrong"):
+        assert Api(url, login, ca).refusal("GET", "/subjects").status == 401
+    assert Api(url, ca=ca).exchange("GET", "/metrics")[0] == 401
+    assert Api(url).exchange("GET", "/subjects")[0] == 403
+    assert Api(url).is_ready()
+
+    alice = Api(url, "alice:a password of alice", ca)
+    assert alice.get(f"/schemas/ids/{alice.register('orders-value', record())}")
+    assert alice.get("/subjects") == [it["subject"] for it in alice.get("/schemas")] == ["orders-value"]
+    references = [{"name": "Salary", "subject": "salaries-value", "version": 1}]
+    for request in (
+        ("GET", f"/schemas/ids/{hidden}"),
+        ("GET", "/subjects/salaries-value/versions/1"),
+        ("POST", "/subjects/salaries-value/versions", definition('"int"')),
+        ("POST", "/subjects/orders-key/versions", definition('"Salary"', references=references)),
+        ("DELETE", "/subjects/orders-value"),
+        ("PUT", "/config/orders-value", {"compatibility": "NONE"}),
+        ("PUT", "/mode", {"mode": "READONLY"}),
+    ):
+        assert alice.refusal(*request).code == 40301, request
+    assert len(millrace_command.result("schema", "list", *profile)) == 2
