@@ -14,6 +14,7 @@ from driver.suites.keyed import Keyed
 from driver.suites.mirror import Mirror
 from driver.suites.profiles import Profiles
 from driver.suites.published import Published
+from driver.suites.registry import Registry
 from driver.suites.security import Security
 from driver.suites.share import Share
 from driver.suites.sweep import Sweep
@@ -38,6 +39,7 @@ SUITES: list[type[Suite]] = [
     Published,
     Sweep,
     Temporary,
+    Registry,
     Instructions,
     Counts,
 ]

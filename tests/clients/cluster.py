@@ -24,6 +24,9 @@ SCRIPTS = ROOT / "scripts"
 RUN_SECONDS_MAX = 2400
 SCRIPT_SECONDS_MAX = 120
 
+# Most clusters need none. Not a flag, which an older `millrace dev` would refuse.
+os.environ.setdefault("MILLRACE_DEV_NO_REGISTRY", "true")
+
 
 class Cluster(Launcher):
     """A cluster that `millrace dev` runs in a temporary directory, on ports that were free a moment ago."""

@@ -13,8 +13,6 @@ from cluster import Cluster
 from skips import pytest_make_collect_report, pytest_runtest_makereport  # noqa: F401
 
 numbers = itertools.count(1)
-# Hundreds of clusters need none. The tests of `millrace dev` and of the registry turn it on.
-os.environ.setdefault("MILLRACE_DEV_NO_REGISTRY", "true")
 
 
 def pytest_collection_modifyitems(items):

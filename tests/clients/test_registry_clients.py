@@ -3,6 +3,7 @@
 import json
 import struct
 import subprocess
+import sys
 
 import pytest
 from confluent_kafka import KafkaError, Producer
@@ -13,12 +14,15 @@ from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, Proto
 from confluent_kafka.serialization import SerializationContext
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, text_format
 
-import clients
 import millrace_command
 import prerequisites
-from cluster import running_cluster
+from cluster import ROOT, running_cluster
 from libraries import Confluent, Record, create_topic
 from registries import record, serving
+
+sys.path.append(str(ROOT / "tests" / "conformance"))
+
+import clients  # noqa: E402
 
 ITEM = {"name": "item", "type": "Item"}
 CARTS = [{"id": 1, "item": {"id": 7}}, {"id": 2, "item": {"id": 8}, "note": "gift"}]

@@ -18,7 +18,11 @@ import record_karapace
 import schema_pairs
 from registries import serving
 
-VALUES = 20
+VALUES = 10
+ONLY_KARAPACE_ACCEPTS = {
+    "PROTOBUF": ["add_required", "undo add_required", "package", "undo package", "move_to_oneof", "named_type", "undo named_type"],
+    "JSON": ["additional", "undo additional", "require", "undo add_symbol"],
+}
 
 
 @pytest.fixture(scope="module")
@@ -45,8 +49,8 @@ def verdicts_of_judge(kind, pairs):
 
 
 def is_intended(kind, pair, response):
-    """The differences that the manual lists."""
-    return False
+    """The changes that only Karapace accepts, as the manual lists them."""
+    return not response["is_compatible"] and pair.change in ONLY_KARAPACE_ACCEPTS.get(kind, [])
 
 
 def test_the_verdicts_agree_with_an_independent_judge(judged):

@@ -17,4 +17,4 @@ def test_one_start_is_measured(tmp_path):
     (run,) = json.loads((tmp_path / "temporary.json").read_text())["start"]["millrace"]
     assert run["first_record_ms"] > run["ready_ms"] > 0
     assert run["pss_mebibytes"] > run["anonymous_mebibytes"] > 0
-    assert run["processes"] == 4, "the command, its watchdog, the controller and the broker"
+    assert run["processes"] == 5, "the command, its watchdog, the controller, the broker and the registry"

@@ -48,10 +48,11 @@ class Temporary(Suite):
 
     def measure(self) -> Run:
         command = [str(Path(os.environ["MILLRACE_BIN"], "millrace")), "dev", "--temporary", "--json"]
+        environment = {name: value for name, value in os.environ.items() if name != "MILLRACE_DEV_NO_REGISTRY"}
         if self.options.port:
             command.append(f"--port={self.options.port}")
         started_at = time.monotonic()
-        with subprocess.Popen(command, stdout=subprocess.PIPE) as dev:
+        with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment) as dev:
             try:
                 line = dev.stdout.readline() if dev.stdout else b""
                 if not line:

@@ -178,6 +178,17 @@ mod tests {
     }
 
     #[test]
+    fn a_lookup_of_schema_ids_keeps_its_format() {
+        let request = BrokerRequest::ListSchemaIds {
+            topic: PARTITION.0,
+            name: "a-value".to_owned(),
+            is_prefix: true,
+        };
+        let response = BrokerResponse::SchemaIds(vec![1, 258]);
+        assert_eq!([checked_hex(request), checked_hex(response)], ["", ""]);
+    }
+
+    #[test]
     fn a_response_is_not_a_request() {
         let mut bytes = Vec::new();
         write(9, &codec::encode(&BrokerResponse::Failed(15)), &mut bytes);

@@ -218,6 +218,7 @@ impl Call<'_> {
         let definition = self.registration().await?.definition;
         let snapshot = self.registry.store.current().await?;
         let with_deleted = self.query.has("deleted");
+        let descriptor = definition.as_descriptor();
         let name = subject.to_owned();
         let finding = move |state: &State| {
             state.version(&name, None, with_deleted)?;
@@ -225,11 +226,8 @@ impl Call<'_> {
             found.ok_or_else(|| Code::SchemaNotFound.error("Schema not found."))
         };
         let version = self.registry.compute(&snapshot, finding).await?;
-        Ok(version_json(
-            subject,
-            version,
-            &self.formatted(&snapshot, version).await?,
-        ))
+        let response = version_json(subject, version, &self.formatted(&snapshot, version).await?);
+        Ok(with_descriptor(response, descriptor))
     }
 
     async fn check(&self, subject: &str, version: Option<&str>) -> Outcome<Value> {
@@ -264,10 +262,10 @@ impl Call<'_> {
             self.caller.require(Operation::AlterConfigs, None).await?;
         }
         let name = subject.to_owned();
-        self.change("register", Some(subject), move |state| {
-            changes::register(state, &name, &registration)
-        })
-        .await
+        let descriptor = registration.definition.as_descriptor();
+        let registering = move |state: &State| changes::register(state, &name, &registration);
+        let response = self.change("register", Some(subject), registering).await?;
+        Ok(with_descriptor(response, descriptor))
     }
 
     async fn delete(&self, subject: &str, version: Option<&str>) -> Outcome<Value> {
@@ -352,6 +350,14 @@ impl Call<'_> {
         tracing::info!(user = ?self.caller.name(), action, ?subject, id, "registry change");
         Ok(response)
     }
+}
+
+/// A client that sends a descriptor caches the response, and cannot parse the source.
+fn with_descriptor(mut response: Value, descriptor: Option<String>) -> Value {
+    if let Some(descriptor) = descriptor {
+        response["schema"] = descriptor.into();
+    }
+    response
 }
 
 fn not_found() -> crate::error::ApiError {

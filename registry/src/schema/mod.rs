@@ -53,6 +53,14 @@ pub struct Definition {
     pub text: String,
 }
 
+impl Definition {
+    /// The text, if it is a Protobuf descriptor and not source.
+    pub(crate) fn as_descriptor(&self) -> Option<String> {
+        let is_protobuf = self.schema_type == SchemaType::Protobuf;
+        (is_protobuf && protobuf::descriptor_bytes(&self.text).is_some()).then(|| self.text.clone())
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Reference {
     /// An Avro type, a Protobuf import or the URL of a `$ref`.

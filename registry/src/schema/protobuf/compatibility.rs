@@ -56,6 +56,18 @@ impl Checker {
                 }
                 None => {}
             }
+            // Reserving the old number shows that its data is given up on purpose.
+            let is_reserved = |message: &MessageDescriptor, field: &FieldDescriptor| {
+                (message.reserved_ranges()).any(|it| it.contains(&field.number()))
+            };
+            if let Some(new) = reader.get_field_by_name(old.name())
+                && new.number() != old.number()
+                && !is_reserved(reader, &old)
+                && !is_reserved(writer, &new)
+            {
+                let text = "the reader has it under another number; reserve the old one to go on";
+                self.refuse(&old, "FIELD_NUMBER_CHANGED", text);
+            }
         }
         for new in reader.fields().filter(is_required) {
             if !writer
@@ -66,11 +78,16 @@ impl Checker {
             }
         }
         for oneof in writer.oneofs().filter(|it| !it.is_synthetic()) {
-            let is_kept = |it: &FieldDescriptor| reader.get_field(it.number()).is_some();
+            let is_kept = |it: &FieldDescriptor| {
+                let oneof = reader
+                    .get_field(it.number())
+                    .and_then(|it| it.containing_oneof());
+                oneof.is_some_and(|it| !it.is_synthetic())
+            };
             let survives = oneof.fields().any(|it| is_kept(&it))
                 || reader.oneofs().any(|it| it.name() == oneof.name());
             if survives && let Some(old) = oneof.fields().find(|it| !is_kept(it)) {
-                let text = "the reader lacks it, and would see an empty oneof";
+                let text = "the reader's oneof lacks it, and would seem empty";
                 self.refuse(&old, "ONEOF_FIELD_REMOVED", text);
             }
         }

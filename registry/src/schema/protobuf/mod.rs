@@ -75,7 +75,7 @@ impl Protobuf {
             texts.insert(name.clone(), definition.text.clone());
         }
         check_nesting(text)?;
-        let descriptor = BASE64_STANDARD.decode(text).ok();
+        let descriptor = descriptor_bytes(text);
         let own = match &descriptor {
             Some(bytes) => File::decode_file_descriptor_proto(bytes.as_slice())?,
             None => File::from_source(OWN_NAME, text).map_err(explain)?,
@@ -163,6 +163,11 @@ impl Protobuf {
         let found = found.find(|it| it.parent_file() == self.file);
         found.with_context(|| format!("the schema has no message {name}"))
     }
+}
+
+/// Source is never valid Base64, because it has spaces.
+pub(super) fn descriptor_bytes(text: &str) -> Option<Vec<u8>> {
+    BASE64_STANDARD.decode(text).ok()
 }
 
 /// The `Debug` form has the line and the column.

@@ -1,0 +1,133 @@
+"""`scripts/bench --registry`."""
+
+import argparse
+import contextlib
+import http.client
+import json
+import os
+import random
+import shlex
+import time
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+
+from cluster import free_port, wait_until
+from confluent_kafka import Producer
+from launcher import Server as Process
+
+from driver import host, report
+from driver.options import Parser
+from driver.rounds import Run
+from driver.servers import Kafka, Server
+from driver.suites.base import Suite
+from driver.warm_up import Loads
+
+SECONDS_MAX = 300
+VERSIONS = 10
+COLUMNS = {
+    "Start, ms": "start_ms",
+    "By id, per CPU second": "by_id",
+    "Latest version, per CPU second": "latest",
+    "By text, per CPU second": "by_text",
+    "Peak memory (RSS), MiB": "mebibytes",
+}
+
+Request = tuple[str, str | None, int]
+
+
+class Registry(Suite):
+    """Measures a schema registry's start, lookups and memory, with Avro schemas of about 1 kB in one Millrace broker.
+
+    One client sends random lookups one after another, after a pass of the same length that is not measured.
+    The CPU time is that of the registry and the broker."""
+
+    name = "registry"
+
+    def parse(self, parser: Parser, arguments: list[str]) -> argparse.Namespace:
+        parser.number("--rounds", 3, "starts of each registry")
+        parser.number("--schemas", 10_000, "schemas, ten for each subject", VERSIONS)
+        parser.number("--lookups", 10_000, "lookups of each kind")
+        parser.add_argument("--karapace", type=shlex.split, metavar="COMMAND", help="also measure the Karapace that this command starts")
+        return parser.parse_args(arguments)
+
+    def warm_up_loads(self, kafka: Kafka) -> Loads:
+        return {}
+
+    def run(self) -> None:
+        broker = self.lab.server("millrace")
+        broker.use_topic(1, 1, {"cleanup.policy": "compact"}, "_schemas")
+        count = self.options.schemas // VERSIONS * VERSIONS
+        producer = Producer({"bootstrap.servers": broker.bootstrap})
+        for schema_id in range(1, count + 1):
+            key = {"keytype": "SCHEMA", "subject": subject(schema_id), "version": (schema_id - 1) % VERSIONS + 1, "magic": 1}
+            value = {"subject": key["subject"], "version": key["version"], "id": schema_id, "schema": schema(schema_id), "deleted": False}
+            producer.produce("_schemas", json.dumps(value), json.dumps(key, separators=(",", ":")))
+        assert producer.flush(SECONDS_MAX) == 0, "the schemas should be stored"
+        names = ["millrace", "karapace"] if self.options.karapace else ["millrace"]
+        self.compare("lookups", names, COLUMNS, partial(self.measure, broker, count))
+
+    @contextlib.contextmanager
+    def started(self, name: str, broker: Server, port: int) -> Iterator[Process]:
+        settings = {"bootstrap_uri": broker.bootstrap, "host": "127.0.0.1", "advertised_hostname": "127.0.0.1", "port": port}
+        settings |= {"karapace_registry": "true", "log_level": "WARNING"}
+        environment = os.environ | {f"KARAPACE_{key}".upper(): str(value) for key, value in settings.items()}
+        own = [Path(os.environ["MILLRACE_BIN"], "millrace"), "registry", "serve", "-b", broker.bootstrap, f"--listen=127.0.0.1:{port}"]
+        with host.on_cores(self.server_cores):
+            process = Process(own if name == "millrace" else self.options.karapace, self.options.out / f"registry-{name}.log", env=environment)
+        with process:
+            yield process
+
+    def measure(self, broker: Server, count: int, name: str) -> Run:
+        port = free_port(0, 1)
+        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=SECONDS_MAX)
+        began = time.monotonic()
+        with self.started(name, broker, port) as process, contextlib.closing(connection):
+            wait_until(lambda: has_loaded(connection, count), "the last schema", SECONDS_MAX, 0.01)
+            run: Run = {"start_ms": 1000 * (time.monotonic() - began)}
+            pids = [process.pid, *broker.broker_pids]
+            draw = random.Random(1)
+            for kind in ("by_id", "latest", "by_text"):
+                for _ in ("warm-up", "measured"):
+                    before = host.cpu_seconds(pids)
+                    for _ in range(self.options.lookups):
+                        assert look_up(connection, request(kind, draw.randint(1, count))), f"a lookup of {name} has failed"
+                    run[kind] = self.options.lookups / (host.cpu_seconds(pids) - before)
+            status = dict(line.split(":", 1) for line in Path(f"/proc/{process.pid}/status").read_text().splitlines())
+            return run | {"mebibytes": int(status["VmHWM"].split()[0]) / 1024}
+
+    def tables(self) -> str:
+        rows = ([name, *report.medians(runs, COLUMNS)] for name, runs in self.runs.get("lookups", {}).items())
+        return report.table(["Registry", *COLUMNS], rows)
+
+
+def subject(schema_id: int) -> str:
+    return f"topic{(schema_id - 1) // VERSIONS}-value"
+
+
+def schema(schema_id: int) -> str:
+    fields = [{"name": f"field{number}", "type": ["null", "string"], "default": None} for number in range(12 + (schema_id - 1) % VERSIONS)]
+    return json.dumps({"type": "record", "name": f"Event{schema_id}", "fields": fields}, separators=(",", ":"))
+
+
+def request(kind: str, schema_id: int) -> Request:
+    """The path, the body, and the id whose schema the response must have."""
+    if kind == "by_id":
+        return f"/schemas/ids/{schema_id}", None, schema_id
+    if kind == "latest":
+        return f"/subjects/{subject(schema_id)}/versions/latest", None, (schema_id + VERSIONS - 1) // VERSIONS * VERSIONS
+    return f"/subjects/{subject(schema_id)}", json.dumps({"schema": schema(schema_id)}), schema_id
+
+
+def look_up(connection: http.client.HTTPConnection, wanted: Request) -> bool:
+    path, body, schema_id = wanted
+    connection.request("POST" if body else "GET", path, body and body.encode(), {"Content-Type": "application/vnd.schemaregistry.v1+json"})
+    return f'Event{schema_id}\\"'.encode() in connection.getresponse().read()
+
+
+def has_loaded(connection: http.client.HTTPConnection, last_id: int) -> bool:
+    try:
+        return look_up(connection, request("by_id", last_id))
+    except OSError:
+        connection.close()
+        return False
