@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use config_tables::backup::{BackupConfig, INTERVAL_MS};
+use config_tables::balancer::BalancerConfig;
 use control_api::backup::{BackupChange, BackupDeletion};
 use control_api::calls::{ChangeBackup, FetchOffsets};
 use control_api::message::{ConfigResource, OffsetSelection};
@@ -78,9 +79,25 @@ pub fn delete(cluster: &Cluster, deletion: BackupDeletion) {
 
 /// Until the coordinator has carried out all deletions and loads.
 pub fn wait_for_requests(cluster: &Cluster) {
-    wait(cluster, "a load or a deletion does not end", || {
-        !cluster.control.borrow().image().backup.has_requests()
+    let failure = "a load or a deletion does not end";
+    wait_for(
+        cluster,
+        PATIENCE_MS + throttled_ms(cluster),
+        failure,
+        || !cluster.control.borrow().image().backup.has_requests(),
+    );
+}
+
+/// The least time in which the balancer's rate lets all replicas get the topics that are loading.
+fn throttled_ms(cluster: &Cluster) -> u64 {
+    let control = cluster.control.borrow();
+    let image = control.image();
+    let sizes = image.backup.unfinished_loads().filter_map(|(topic, load)| {
+        let replicas = image.topics.get(topic)?.partitions.first()?.replicas.len();
+        Some(load.plan.as_ref()?.bytes * replicas as u64)
     });
+    let rate = BalancerConfig::resolve(image.broker_configs.get(&None)).bytes_per_second;
+    (1_000 * sizes.sum::<u64>()).checked_div(rate).unwrap_or(0)
 }
 
 /// The latest recovery point in the metrics of the running brokers.
@@ -421,7 +438,11 @@ fn position(cluster: &Cluster) -> i64 {
 }
 
 fn wait(cluster: &Cluster, failure: &str, is_done: impl Fn() -> bool) {
-    let deadline = cluster.clients.now().after_ms(PATIENCE_MS);
+    wait_for(cluster, PATIENCE_MS, failure, is_done);
+}
+
+fn wait_for(cluster: &Cluster, patience_ms: u64, failure: &str, is_done: impl Fn() -> bool) {
+    let deadline = cluster.clients.now().after_ms(patience_ms);
     while !is_done() {
         assert!(cluster.clients.now() < deadline, "{failure}");
         cluster.pass(500);

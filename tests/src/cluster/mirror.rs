@@ -225,19 +225,19 @@ impl Destination {
         });
     }
 
-    /// The least time in which the mirror's rate limit allows a copy of the whole source.
+    /// The least time in which the mirror's rate limit allows a copy of both tiers of the source.
+    /// Each partition is sure only of an equal share of the rate, so the largest one counts.
     fn rate_limited_ms(&self, source: &Cluster) -> u64 {
         let sizes = source.places().into_iter().filter_map(|place| {
             let leader = source.partition(&place)?.leader?;
-            Some(
-                super::stored::replica(source, leader, &place)?
-                    .log()
-                    .bytes(),
-            )
+            let replica = super::stored::replica(source, leader, &place)?;
+            let remote = replica.tiering().remote();
+            Some(replica.log().bytes() + remote.map_or(0, |it| it.manifest.all.bytes))
         });
         let mirrors = self.mirrors();
         let rate = mirrors.by_name.values().map(|it| it.bytes_per_second).sum();
-        (1_000 * sizes.sum::<u64>()).checked_div(rate).unwrap_or(0)
+        let bytes = sizes.max().unwrap_or(0) * source.places().len() as u64;
+        (1_000 * bytes).checked_div(rate).unwrap_or(0)
     }
 
     fn wait(&mut self, what: &str, source: &Cluster, is_done: impl Fn(&Self) -> bool) {

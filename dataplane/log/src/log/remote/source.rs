@@ -9,7 +9,7 @@ use wire::{BatchHeader, CRC_START};
 use super::format::Block;
 use super::reader::batches;
 use crate::io::Io;
-use crate::log::format::filler::{filler, is_filler};
+use crate::log::format::filler::{filler, filler_with_sequence, is_filler};
 use crate::log::handle::Log;
 use crate::log::types::{Bound, Offset, ReadError};
 use crate::task::pace::give_way;
@@ -187,8 +187,15 @@ impl<'a, I: Io> BatchSource<'a, I> {
         .await
         {
             Ok(read) => {
+                let start = target.len();
                 (read.slices.iter()).for_each(|slice| target.extend_from_slice(slice));
-                Ok(read.next_offset)
+                let is_shortened = read.next_offset > offsets.end
+                    && end_filler_at(offsets.end, &mut target[start..]);
+                Ok(if is_shortened {
+                    offsets.end
+                } else {
+                    read.next_offset
+                })
             }
             Err(error @ ReadError::Damaged(_)) if self.skips_corruption => {
                 self.skip_corrupt_range(offsets, target).ok_or(error)
@@ -214,10 +221,40 @@ impl<'a, I: Io> BatchSource<'a, I> {
     }
 }
 
+/// Since `end` was chosen, the cleaner may have joined the gaps on both sides of it. Returns
+/// whether the last batch is a filler.
+fn end_filler_at(end: Offset, bytes: &mut [u8]) -> bool {
+    let Some((last, range)) = batches(bytes).last().filter(|it| is_filler(&it.0)) else {
+        return false;
+    };
+    let offsets = last.base_offset..end.0;
+    let shortened = filler_with_sequence(offsets, last.partition_leader_epoch, last.base_sequence);
+    let shortened = shortened.to_bytes();
+    let fits = range.len() == shortened.len();
+    if fits {
+        bytes[range].copy_from_slice(&shortened);
+    }
+    fits
+}
+
 fn note_transaction(open: &mut BTreeSet<i64>, header: &BatchHeader) {
     if header.attributes.is_control() {
         open.remove(&header.producer_id);
     } else if header.attributes.is_transactional() {
         open.insert(header.producer_id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_filler_across_the_end_of_a_copy_ends_there() {
+        let first = filler(0..4, 1).to_bytes();
+        let mut bytes = [first, filler_with_sequence(4..20, 2, 7).to_bytes()].concat();
+        assert!(end_filler_at(Offset(9), &mut bytes));
+        let expected = [first, filler_with_sequence(4..9, 2, 7).to_bytes()].concat();
+        assert_eq!(bytes, expected);
     }
 }
