@@ -93,6 +93,9 @@ enum Command {
 }
 
 pub fn main() -> ExitCode {
+    if let Some(status) = registry::schema::run_if_helper() {
+        return status;
+    }
     crate::server_args::read_later_level();
     // The profile supplies required flags, so the first pass must accept a command line that lacks them.
     let lenient = Cli::command().ignore_errors(true).try_get_matches();

@@ -49,14 +49,6 @@ impl Candidate {
         Ok(Candidate { definition, schema })
     }
 
-    /// The newest version with this text, or else with the same normal form.
-    pub(crate) fn find(&self, state: &State, subject: &str, with_deleted: bool) -> Option<Version> {
-        let versions = || (state.versions_of(subject)).filter(|it| with_deleted || !it.is_deleted);
-        let fingerprint = self.schema.fingerprint();
-        let exact = versions().rfind(|it| *state.definition_of(*it) == self.definition);
-        exact.or_else(|| versions().rfind(|it| state.is_same(it.id, &self.definition, fingerprint)))
-    }
-
     /// Against one version, or else against those that the subject's level names.
     pub(crate) fn problems(
         &self,
@@ -96,6 +88,25 @@ impl Candidate {
         }
         Vec::new()
     }
+}
+
+/// The newest version with this text, which need not parse, or else with the same normal form.
+pub(crate) fn find(
+    state: &State,
+    subject: &str,
+    definition: &Definition,
+    with_deleted: bool,
+) -> Outcome<Option<Version>> {
+    let versions = || (state.versions_of(subject)).filter(|it| with_deleted || !it.is_deleted);
+    if let Some(exact) = versions().rfind(|it| state.definition_of(*it) == definition) {
+        return Ok(Some(exact));
+    }
+    if versions().next().is_none() {
+        return Ok(None);
+    }
+    let Candidate { definition, schema } = Candidate::new(state, definition)?;
+    let fingerprint = schema.fingerprint();
+    Ok(versions().rfind(|it| state.is_same(it.id, &definition, fingerprint)))
 }
 
 fn check_size(definition: &Definition) -> Outcome<()> {
@@ -147,10 +158,8 @@ pub(crate) fn register(state: &State, subject: &str, request: &Registration) -> 
     {
         return import(state, subject, request, id);
     }
-    let candidate = Candidate::new(state, &request.definition)?;
-    let definition = &candidate.definition;
     // Serializers register at every start, which must work in every mode.
-    if let Some(known) = candidate.find(state, subject, false)
+    if let Some(known) = find(state, subject, &request.definition, false)?
         && request.id.is_none_or(|it| it == known.id)
     {
         return Ok(Plan {
@@ -158,6 +167,8 @@ pub(crate) fn register(state: &State, subject: &str, request: &Registration) -> 
             response: version_json(subject, known, state.definition_of(known)),
         });
     }
+    let candidate = Candidate::new(state, &request.definition)?;
+    let definition = &candidate.definition;
     check_writable(state, Some(subject))?;
     require!(
         request.id.is_none(),
@@ -372,14 +383,12 @@ pub(crate) fn set_config(
             records: vec![Record::tombstone(key)],
         });
     };
-    let level = new.level.unwrap_or(state.level(subject));
+    let old = state.own_config(subject).unwrap_or_default();
     let stored = Config {
-        level: Some(level),
-        normalize: new
-            .normalize
-            .or(state.own_config(subject).and_then(|it| it.normalize)),
+        level: new.level.or(old.level),
+        normalize: new.normalize.or(old.normalize),
     };
-    let mut response = json!({"compatibility": level});
+    let mut response = json!({"compatibility": new.level.unwrap_or(state.level(subject))});
     if let Some(normalize) = new.normalize {
         response["normalize"] = normalize.into();
     }

@@ -41,18 +41,21 @@ def families(pages: list[str]) -> dict[str, Family]:
     return found
 
 
-def render(brokers: dict[str, Family], controllers: dict[str, Family]) -> str:
+def render(brokers: dict[str, Family], controllers: dict[str, Family], registries: dict[str, Family]) -> str:
     shared = {name for name, family in brokers.items() if controllers.get(name) == family}
     sections = {
-        "Every process": {name: brokers[name] for name in shared},
+        "Brokers and controllers": {name: brokers[name] for name in shared},
         "Brokers": {name: family for name, family in brokers.items() if name not in shared},
         "Controllers": {name: family for name, family in controllers.items() if name not in shared},
+        "Schema registries": {name: family for name, family in registries.items() if name not in shared},
     }
     text = HEADER
     for title, section in sections.items():
         text += f"\n## {title}\n\n"
         if title == "Controllers":
             text += "Only the leader of the `offsets` Raft group exports `kafka_broker*`, `kafka_topic_*` and `kafka_consumergroup_*`.\n\n"
+        if title == "Schema registries":
+            text += "They also export `process_*`, `millrace_build_info`, and with `--cert` the brokers' metrics of certificates.\n\n"
         text += "| Metric | Type | Labels | Meaning |\n|---|---|---|---|\n"
         for name, family in sorted(section.items()):
             labels = ", ".join(f"`{label}`" for label in sorted(family.labels))

@@ -172,8 +172,10 @@ def test_the_compose_file_with_one_broker_under_the_seccomp_profile(engine, tmp_
     brokers = [name for name in services if name.startswith("broker")]
     for name in brokers:
         wait_until_healthy(name)
+    wait_until_healthy("registry")
 
     client = boxes["broker-1"]
+    client.output("millrace", "schema", "compatibility", "--set=FULL", "--registry=http://registry:8081")
     produce(client)
     assert consume(boxes["broker-3"]) == RECORDS
     assert_replicated(client, "broker-1:19092")
@@ -319,14 +321,21 @@ def test_the_defaults_of_the_chart_open_nothing_without_credentials(engine, tmp_
         it["metadata"]["name"]: {key: base64.b64decode(data).decode() for key, data in it["data"].items()}
         for it in chart.secrets(tmp_path / "cluster")
     }
-    objects = chart.render("brokers: {replicas: 2, config: {shards: 1}}\ncontrollers: {replicas: 1}", security="")
+    objects = chart.render("brokers: {replicas: 2, config: {shards: 1}}\ncontrollers: {replicas: 1}\nregistry: {enabled: true}", security="")
     broker, other = install(engine, objects, secrets)
     engine.add_names(other.host, ["millrace"])
+    registry = Pod(engine, objects["Deployment", "millrace-registry"], 1, secrets)
+    engine.add_names(registry.host, ["millrace-registry"])
+    registry.start()
+    wait_for(registry.box, registry.process, ["curl", "-f", "http://127.0.0.1:8081/readyz"])
     admin = with_variables(broker.box, MILLRACE_CLIENT_PROFILE="/var/lib/millrace-admin/profile.toml")
     produce(admin)
     assert consume(admin) == RECORDS
     broker.box.output("millrace", "status", "--wait")
 
+    change = ["millrace", "schema", "compatibility", "--set=FULL", "--registry=https://millrace-registry:8081"]
+    assert admin.output(*change) == "FULL\n"
+    assert "401" in broker.box.run("curl", "-fk", "https://millrace-registry:8081/subjects").stderr
     assert broker.box.run("kcat", "-L", "-m", 2, "-b", "millrace:9092").returncode != 0
     without_tls = [f"--unset=MILLRACE_TLS_{it}" for it in ("CERT", "KEY", "CA")]
     assert "the peer uses TLS" in broker.box.run("env", *without_tls, "millrace", "status").stderr

@@ -21,6 +21,11 @@ RECORDS = [str(number) for number in range(100)]
 RECIPE = 'until [ -s {file} ]; do sleep 0.05; done; exec millrace dev --temporary --listen 0.0.0.0 --port 9092 --advertise "$(cat {file})"'
 
 
+@pytest.fixture(autouse=True)
+def with_the_default_registry(monkeypatch):
+    monkeypatch.delenv("MILLRACE_DEV_NO_REGISTRY")
+
+
 @pytest.fixture
 def network(tmp_path):
     with hosts.Network(["server", "client"]) as made:
@@ -69,7 +74,7 @@ def test_replicating_brokers_behind_forwarded_ports(network, tmp_path):
     started = start(network, tmp_path, "--brokers", 3, "--listen", "0.0.0.0", "--advertise", address)
     assert json.loads(started.stdout)["bootstrap"] == address
     assert "listening on 0.0.0.0:9092 without authentication" in started.stderr
-    assert public_sockets(network) == ["0.0.0.0:9092", "0.0.0.0:9093", "0.0.0.0:9094"]
+    assert public_sockets(network) == ["0.0.0.0:8081", "0.0.0.0:9092", "0.0.0.0:9093", "0.0.0.0:9094"]
     millrace = ["env", f"XDG_CONFIG_HOME={tmp_path}", program()]
     on(network, "server", *millrace, "topic", "create", "orders", "--partitions", 6)
     on(network, "server", *millrace, "dev", "kill", "broker", 2, "--data", tmp_path)
@@ -108,7 +113,7 @@ def test_one_interface_is_also_the_advertised_address(network, tmp_path, monkeyp
     monkeypatch.setenv("MILLRACE_DEV_ADVERTISE", "")
     address = f"{network.address('server')}:9092"
     assert json.loads(start(network, tmp_path, "--listen", network.address("server")).stdout)["bootstrap"] == address
-    assert public_sockets(network) == [address]
+    assert public_sockets(network) == [address.replace("9092", "8081"), address]
     on(network, "client", program(), "topic", "create", "orders", "-b", address)
 
 

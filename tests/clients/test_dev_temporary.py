@@ -31,6 +31,11 @@ os.execv({server!r}, sys.argv)
 
 
 @pytest.fixture(autouse=True)
+def with_the_default_registry(monkeypatch):
+    monkeypatch.delenv("MILLRACE_DEV_NO_REGISTRY")
+
+
+@pytest.fixture(autouse=True)
 def scratch(tmp_path, monkeypatch):
     """The parent of the temporary directories."""
     directory = tmp_path / "with space"
@@ -76,7 +81,7 @@ def test_a_signal_removes_everything(scratch, how):
     with launched("--json") as dev:
         cluster = json.loads(dev.stdout.readline())
         pids = server_pids(cluster)
-        assert len(pids) == 2 and Path(cluster["data"]).stat().st_mode & 0o777 == 0o700
+        assert len(pids) == 3 and Path(cluster["data"]).stat().st_mode & 0o777 == 0o700
         assert not any("/dev/shm" in Path(f"/proc/{pid}/maps").read_text() for pid in pids)
         os.killpg(dev.pid, how)
         assert dev.communicate(timeout=SECONDS_MAX)[0] == ""
@@ -117,6 +122,7 @@ def test_a_supervisor_copies_the_logs_and_ends_with_a_server_that_no_command_sto
 def test_it_ends_with_the_process_that_started_it(scratch):
     with launched(prefix=["sh", "-c", '"$@"; true', "sh"]) as parent:
         assert parent.stdout.readline().startswith("bootstrap: 127.0.0.1:")
+        assert parent.stdout.readline().startswith("registry: http://127.0.0.1:")
         assert parent.stdout.readline().startswith(f"data: '{scratch}/")
         parent.kill()
         assert parent.communicate(timeout=SECONDS_MAX)[0] == "stopped\n"

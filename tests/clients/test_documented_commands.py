@@ -25,6 +25,7 @@ PAGES = [
     "docs/use/command.md",
     "docs/operate/tiered-storage.md",
     "LOCAL_CLUSTER docs/use/share-groups.md docs/use/compaction.md docs/concepts/durability.md docs/operate/monitoring.md",
+    "LOCAL_CLUSTER docs/use/schemas.md",
 ]
 
 

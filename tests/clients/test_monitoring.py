@@ -17,6 +17,7 @@ from cluster import ROOT, wait_until
 from metrics_reference import families, samples
 from release_cluster import ReleaseCluster, current_programs
 from release_data import commit, finish, produce, set_default
+from registries import serving
 from secure import Client, Closed, SecureCluster
 
 REFERENCE = ROOT / "docs/reference/metrics.md"
@@ -143,11 +144,14 @@ def test_the_reference_is_current(cluster):
     wait_until(lambda: start_share_group(cluster, 45), "a share group")
     wait_for_sums(cluster, FROM_CONTROLLER, {"millrace_share_group_lag": 5})
     brokers, controllers = pages(cluster, kind="broker"), pages(cluster, FROM_CONTROLLER, "controller")
+    with serving(cluster.bootstrap, cluster.logs / "registry.log") as registry:
+        registry.get("/subjects")
+        registries = [registry.exchange("GET", "/metrics")[1].decode()]
     # Connection failures have no series before the first one.
     cluster.stop("broker", 2, signal.SIGKILL)
     wait_until(lambda: "millrace_replication_connection_failures_total" in cluster.http("broker", 1, "/metrics"), "a failure", every=0.2)
     brokers += [*pages(cluster, kind="broker"), page_of_a_secured_broker()]
-    text = metrics_reference.render(families(brokers), families(controllers))
+    text = metrics_reference.render(families(brokers), families(controllers), families(registries))
     if os.environ.get("MILLRACE_WRITE_DOCS") == "1":
         REFERENCE.write_text(text)
     assert REFERENCE.read_text() == text, "run this file with MILLRACE_WRITE_DOCS=1"

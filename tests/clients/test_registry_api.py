@@ -44,7 +44,7 @@ def test_a_schema_has_one_id_in_every_spelling_and_subject(api, topic):
     ("POST", "/subjects/known", definition('"int"'), 40403),
     ("POST", "/subjects/known/versions", definition("{"), 42201),
     ("POST", "/subjects/known/versions", definition("{}", "XML"), 42201),
-    ("POST", "/subjects/known/versions", definition(record("Known", NOTE | {"default": 1})), 42201),
+    ("POST", "/subjects/known/versions", definition(record("Known", NOTE | {"type": "text"})), 42201),
     ("POST", "/subjects/known/versions", definition('"int"', id=77), 42205),
     ("POST", "/subjects/known/versions", definition('"int"', ruleSet={"domainRules": [{"name": "rule"}]}), 42210),
     ("POST", "/subjects/known/versions", b"[", 400),
@@ -145,6 +145,23 @@ def test_a_schema_past_a_limit_is_refused(api, topic, body, reason):
     refusal = api.refusal("POST", f"/subjects/{topic}/versions", body)
     assert refusal.status == 422
     assert reason in refusal.message
+
+
+def test_a_comparison_that_would_take_exponential_time_is_refused(api, topic):
+    def chain(innermost):
+        links = {f"d{n + 1}": {"oneOf": [{"$ref": f"#/$defs/d{n}"}, {"type": "object", "properties": {f"p{n}": {"$ref": f"#/$defs/d{n}"}}}]} for n in range(30)}
+        return {"$defs": {"d0": {"type": innermost}, **links}, "$ref": "#/$defs/d30"}
+
+    api.register(topic, chain("string"), "JSON")
+    assert api.refusal("POST", f"/subjects/{topic}/versions", definition(chain(["string", "null"]), "JSON")).status == 409
+
+
+def test_an_imported_schema_that_does_not_parse_keeps_its_id(api, topic):
+    api.call("PUT", f"/mode/{topic}", {"mode": "IMPORT"})
+    text = '/* Java allows comments. */ "int"'
+    api.register(topic, text, id=400_000)
+    api.call("DELETE", f"/mode/{topic}")
+    assert api.register(topic, text) == api.call("POST", f"/subjects/{topic}", definition(text))["id"] == 400_000
 
 
 def test_a_ref_is_never_fetched(api, topic, tmp_path):

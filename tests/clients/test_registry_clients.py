@@ -178,6 +178,7 @@ def test_a_broker_refuses_an_id_of_another_subject(cluster, api, topic):
     foreign = api.register(f"{topic}-key", record("Foreign"))
     for value in (with_id(foreign), with_id(foreign + 1), b"text" * 100, b""):
         assert produce(value) == KafkaError.INVALID_RECORD
+    assert "schema id" in millrace_command.error("topic", "produce", topic, "-b", cluster.bootstrap, stdin=b"text")
     assert api.register(f"{topic}-value", record("Own")) == foreign + 1
     assert produce(with_id(foreign + 1), b"any key") is None
     assert produce(None, b"tombstone") is None

@@ -15,7 +15,7 @@ import pytest
 
 import millrace_command
 import record_karapace
-from cluster import running_cluster, wait_until
+from cluster import free_port, running_cluster, wait_until
 from libraries import Confluent, Record, create_topic
 from registries import Api, Refused, definition, record, serving
 
@@ -113,6 +113,17 @@ def test_dev_starts_a_registry_although_its_port_is_taken(dev):
     for flags in (profile, ["--bootstrap", cluster["bootstrap"]]):
         assert [it["id"] for it in millrace_command.result("schema", "list", *flags)] == [1]
     assert "protect" in millrace_command.error("topic", "delete", "_schemas", "--yes", *profile)
+
+
+def test_dev_restarts_with_the_same_registry_after_its_servers_were_killed(monkeypatch):
+    monkeypatch.delenv("MILLRACE_DEV_NO_REGISTRY")
+    api = Api(f"http://127.0.0.1:{free_port(0, 1)}")
+    with running_cluster("--registry-port", api.url.rpartition(":")[2], controllers=1) as cluster:
+        api.register("orders-value", record())
+        cluster.kill("broker")
+        cluster.kill("controller")
+        cluster.run()
+        assert api.get("/subjects") == ["orders-value"]
 
 
 def test_a_subject_has_the_permissions_of_its_topic(dev, tmp_path):

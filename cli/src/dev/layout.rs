@@ -82,6 +82,8 @@ pub(super) struct Cluster {
     pub(super) external: Option<External>,
     /// `None` without a schema registry. 0 until a free port is chosen.
     pub(super) registry_port: Option<u16>,
+    /// The last `--registry-port`.
+    pub(super) wanted_registry_port: Option<u16>,
     /// The directory of the server programs.
     pub(super) bin: PathBuf,
 }
@@ -102,6 +104,7 @@ impl Cluster {
             temporary: false,
             external: None,
             registry_port: None,
+            wanted_registry_port: None,
             bin: PathBuf::new(),
         };
         if cluster.exists() {
@@ -166,6 +169,7 @@ impl Cluster {
                     )
                 }
                 "registry_port" => self.registry_port = Some(number(u16::MAX)?),
+                "wanted_registry_port" => self.wanted_registry_port = Some(number(u16::MAX)?),
                 "bin" => self.bin = value.into(),
                 _ => {}
             }
@@ -191,6 +195,9 @@ impl Cluster {
         );
         if self.temporary {
             text += "temporary=true\n";
+        }
+        if let Some(port @ 1..) = self.wanted_registry_port {
+            text += &format!("wanted_registry_port={port}\n");
         }
         if let Some(port @ 1..) = self.registry_port {
             text += &format!("registry_port={port}\n");

@@ -285,8 +285,9 @@ impl Options {
         } else {
             registry::DEFAULT_PORT
         };
-        cluster.registry_port =
-            (!self.no_registry).then(|| self.registry_port.unwrap_or(default_port));
+        cluster.wanted_registry_port = self.registry_port.or(cluster.wanted_registry_port);
+        let registry_port = cluster.wanted_registry_port.unwrap_or(default_port);
+        cluster.registry_port = (!self.no_registry).then_some(registry_port);
         let listen = self.listen.as_ref().and_then(Option::as_ref);
         let advertise = self.advertise.as_ref().and_then(Option::as_ref);
         cluster.external = External::plan(listen, advertise, cluster)?;

@@ -230,12 +230,21 @@ impl Registry {
         self.get(&["schemas", "ids", &id.to_string()], "")
     }
 
-    /// Fetches its references.
-    pub(super) fn parse(&self, definition: &Definition) -> Result<Schema> {
-        Schema::parse(definition, &mut |reference: &Reference| {
-            let found = self.version(&reference.subject, Some(reference.version))?;
-            Ok(Arc::new(found))
-        })
+    /// Fetches its references. The outer error is the registry's, and the inner one the schema's.
+    pub(super) fn parse(&self, definition: &Definition) -> Result<Result<Schema>> {
+        let mut has_failed = false;
+        let parsed = Schema::parse(definition, &mut |reference: &Reference| {
+            let found = if_found(self.version(&reference.subject, Some(reference.version)));
+            has_failed = found.is_err();
+            found?
+                .map(Arc::new)
+                .context("the registry does not have it")
+        });
+        if has_failed {
+            parsed.map(Ok)
+        } else {
+            Ok(parsed)
+        }
     }
 }
 

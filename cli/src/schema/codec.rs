@@ -3,7 +3,6 @@
 use super::client::{Registry, Version, if_found};
 use anyhow::{Context, Result, anyhow, ensure};
 use registry::schema::Schema;
-use serde_json::Value;
 use std::collections::HashMap;
 use wire::schema_id;
 
@@ -19,7 +18,7 @@ pub(crate) enum Decoded {
     WithoutSchema,
     Json {
         id: i32,
-        value: Value,
+        value: String,
     },
     /// It begins like data with a schema.
     Invalid(anyhow::Error),
@@ -60,7 +59,10 @@ impl Decoder {
         let Some(definition) = if_found(self.registry.definition(id))? else {
             return Ok(Err(format!("{} does not have it", self.registry)));
         };
-        self.registry.parse(&definition).map(Ok)
+        Ok(self
+            .registry
+            .parse(&definition)?
+            .map_err(|error| format!("{error:#}")))
     }
 }
 
@@ -85,21 +87,17 @@ impl Encoder {
         ensure!(id > 0, "a schema's id must be positive");
         Ok(Encoder {
             id,
-            schema: registry.parse(&definition)?,
+            schema: registry.parse(&definition)??,
             message: message.map(str::to_owned),
         })
     }
 
-    pub(crate) fn encode(&self, value: &Value) -> Result<Vec<u8>> {
+    pub(crate) fn encode(&self, json: &[u8]) -> Result<Vec<u8>> {
         let mut bytes = schema_id::prefix(self.id).to_vec();
         let encoded = self
             .schema
-            .encode(value, self.message.as_deref(), &mut bytes);
+            .encode(json, self.message.as_deref(), &mut bytes);
         encoded.with_context(|| format!("it does not match schema {}", self.id))?;
         Ok(bytes)
-    }
-
-    pub(crate) fn encode_text(&self, json: &[u8]) -> Result<Vec<u8>> {
-        self.encode(&serde_json::from_slice(json).context("it is not JSON")?)
     }
 }

@@ -82,7 +82,9 @@ fn read(source: &Registry) -> Result<Contents> {
         );
         let path = ["subjects", subject, "versions"];
         let live: BTreeSet<i32> = if_found(source.get(&path, ""))?.unwrap_or_default();
-        for number in source.get::<Vec<i32>>(&path, "deleted=true")? {
+        // Karapace also lists a subject that has only a config.
+        let all: Option<Vec<i32>> = if_found(source.get(&path, "deleted=true"))?;
+        for number in all.unwrap_or_default() {
             let found: Value = source.version(subject, Some(number))?;
             let rules = found["ruleSet"].as_object().into_iter().flatten();
             ensure!(

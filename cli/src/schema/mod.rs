@@ -227,9 +227,15 @@ impl Candidate {
 fn create(registry: &Registry, candidate: &Candidate, format: Format) -> Result<()> {
     let subject = &candidate.subject;
     let path = ["subjects", subject, "versions"];
-    let created = registry.call::<Value>(Method::POST, &path, "", Some(&candidate.body()?));
-    let created =
-        created.with_context(|| format!("cannot register {}", candidate.file.display()))?;
+    let body = candidate.body()?;
+    let created = registry.call::<Value>(Method::POST, &path, "", Some(&body));
+    let created = created.with_context(|| {
+        let format = body["schemaType"].as_str().unwrap_or("avro").to_lowercase();
+        format!(
+            "cannot register {} with --type {format}",
+            candidate.file.display()
+        )
+    })?;
     let (version, id) = (created["version"].as_i64(), created["id"].as_i64());
     let [number, shown_id] = [version, id].map(|it| json!(it));
     format.print(

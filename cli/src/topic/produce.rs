@@ -213,7 +213,7 @@ fn append_json(
         if line.trim_ascii().is_empty() {
             continue;
         }
-        let parsed = record_json::parse(line).and_then(|it| encoders.encode_members(it));
+        let parsed = encoders.encode_members(line);
         let parsed = parsed.with_context(|| match waiting.first() {
             Some((first, _)) => format!("nothing was sent from line {first} on: line {number}"),
             None => format!("line {number}"),

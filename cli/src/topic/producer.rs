@@ -290,7 +290,16 @@ fn outcomes(response: &ProduceResponse<'_>) -> BTreeMap<i32, Result<()>> {
     let partitions = topics.flat_map(|topic| topic.partition_responses.iter());
     let outcomes = partitions.map(|it| match ErrorCode::from_i16(it.error_code) {
         Some(ErrorCode::DuplicateSequenceNumber) => (it.index, Ok(())),
-        _ => (it.index, check(it.error_code, it.error_message)),
+        _ => {
+            let of_record = it
+                .record_errors
+                .iter()
+                .find_map(|it| it.batch_index_error_message);
+            (
+                it.index,
+                check(it.error_code, of_record.or(it.error_message)),
+            )
+        }
     });
     outcomes.collect()
 }

@@ -8,8 +8,10 @@ use anyhow::{Context, Result};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use kafka_client::records::Fetched;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 const PARTS: [&str; 2] = ["key", "value"];
 
@@ -27,7 +29,7 @@ pub(super) struct DecodedRecord {
 pub(super) struct DecodedPart {
     /// `None` if it cannot be decoded.
     schema_id: Option<i32>,
-    pub(super) json: Value,
+    pub(super) json: String,
 }
 
 impl DecodedRecord {
@@ -58,25 +60,32 @@ impl DecodedRecord {
                 output::note(&format!(
                     "cannot decode offset {offset} of {topic}-{partition}: {error:#}"
                 ));
-                part(None, base64(fetched.record.value.unwrap_or_default()))
+                part(
+                    None,
+                    base64(fetched.record.value.unwrap_or_default()).to_string(),
+                )
             }
         };
         Ok(DecodedRecord { key, value })
     }
 
-    pub(super) fn to_json(&self, origin: Origin<'_>, fetched: &Fetched<'_>) -> Value {
+    pub(super) fn to_json(&self, origin: Origin<'_>, fetched: &Fetched<'_>) -> String {
         let mut object = record_json::encode(origin, fetched);
+        let mut decoded = String::new();
         for (name, part) in PARTS.into_iter().zip([&self.key, &self.value]) {
             if let Some(DecodedPart {
                 schema_id: Some(id),
                 json,
             }) = part
             {
-                object[name] = json.clone();
-                object[format!("{name}_schema_id")] = (*id).into();
+                object.as_object_mut().and_then(|it| it.remove(name));
+                decoded += &format!(r#","{name}":{json},"{name}_schema_id":{id}"#);
             }
         }
-        object
+        // As text, because a `Value` would round long numbers.
+        let mut text = object.to_string();
+        text.insert_str(text.len() - 1, &decoded);
+        text
     }
 }
 
@@ -130,7 +139,7 @@ impl Encoders {
         let mut parts = texts.map(|it| it.map(Cow::Borrowed));
         for (index, encoder) in self.0.iter().enumerate() {
             if let (Some(encoder), Some(text)) = (encoder, &mut parts[index]) {
-                let encoded = encoder.encode_text(text);
+                let encoded = encoder.encode(text);
                 *text = encoded
                     .with_context(|| format!("the {}", PARTS[index]))?
                     .into();
@@ -140,7 +149,8 @@ impl Encoders {
     }
 
     /// Turns a line of `topic consume --json --decode` into one without `--decode`.
-    pub(super) fn encode_members(&self, mut record: Value) -> Result<Value> {
+    pub(super) fn encode_members(&self, line: &[u8]) -> Result<Value> {
+        let mut record = record_json::parse(line)?;
         for (name, encoder) in PARTS.into_iter().zip(&self.0) {
             let (Some(encoder), Some(members)) = (encoder, record.as_object_mut()) else {
                 continue;
@@ -150,7 +160,9 @@ impl Encoders {
                 .get_mut(name)
                 .filter(|it| had_schema || !it.is_null())
             {
-                *part = base64(&encoder.encode(part).with_context(|| format!("`{name}`"))?);
+                let texts: BTreeMap<String, &RawValue> = serde_json::from_slice(line)?;
+                let encoded = encoder.encode(texts[name].get().as_bytes());
+                *part = base64(&encoded.with_context(|| format!("`{name}`"))?);
             }
         }
         Ok(record)

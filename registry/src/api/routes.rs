@@ -222,7 +222,7 @@ impl Call<'_> {
         let name = subject.to_owned();
         let finding = move |state: &State| {
             state.version(&name, None, with_deleted)?;
-            let found = Candidate::new(state, &definition)?.find(state, &name, with_deleted);
+            let found = changes::find(state, &name, &definition, with_deleted)?;
             found.ok_or_else(|| Code::SchemaNotFound.error("Schema not found."))
         };
         let version = self.registry.compute(&snapshot, finding).await?;

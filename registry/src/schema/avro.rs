@@ -1,14 +1,17 @@
-//! Parses Avro schemas, and converts their data to and from plain JSON.
+//! Parses Avro schemas.
 
+use super::avro_data::{self, Encoder};
 use super::{Dependency, parse_json};
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result};
 use apache_avro::Schema;
-use apache_avro::reader::datum::GenericDatumReader;
-use apache_avro::schema::ResolvedSchema;
-use apache_avro::types::Value as Datum;
-use apache_avro::writer::datum::GenericDatumWriter;
+use apache_avro::schema::{
+    DecimalSchema, EnumSchema, FixedSchema, InnerDecimalSchema, RecordField, RecordSchema,
+    ResolvedSchema, UuidSchema,
+};
 use serde_json::{Value, json};
 
+/// The attribute that holds a field's default.
+const DEFAULT: &str = "millrace.default";
 const PRIMITIVES: [&str; 8] = [
     "null", "boolean", "int", "long", "float", "double", "bytes", "string",
 ];
@@ -23,7 +26,10 @@ pub(super) struct Avro {
 impl Avro {
     pub(super) fn parse(text: &str, dependencies: &[Dependency]) -> Result<Avro> {
         let mut types = Vec::new();
-        for Dependency { name, definition } in dependencies {
+        for Dependency {
+            name, definition, ..
+        } in dependencies
+        {
             let parsed = parse_json(&definition.text).with_context(|| name.clone())?;
             // Several references may name the types of one schema.
             if !types.contains(&parsed) {
@@ -34,7 +40,9 @@ impl Avro {
         types.push(own.clone());
         let fields = types.into_iter().enumerate();
         let fields = fields.map(|(index, it)| json!({"name": format!("_{index}"), "type": it}));
-        let scope = json!({"type": "record", "name": "_scope", "fields": Vec::from_iter(fields)});
+        let mut scope =
+            json!({"type": "record", "name": "_scope", "fields": Vec::from_iter(fields)});
+        relax(&mut scope);
         normalize(&mut own, "");
         let avro = Avro {
             scope: Schema::parse(scope)?,
@@ -55,51 +63,98 @@ impl Avro {
         Ok(ResolvedSchema::new(&self.scope)?)
     }
 
-    pub(super) fn decode(&self, mut payload: &[u8]) -> Result<Value> {
-        let reader = GenericDatumReader::builder(self.root());
-        let reader = reader.resolved_writer_schemata(self.names()?).build()?;
-        let datum = reader.read_value(&mut payload)?;
-        ensure!(payload.is_empty(), "{} bytes are left over", payload.len());
-        Ok(datum.try_into()?)
+    pub(super) fn decode(&self, payload: &[u8]) -> Result<String> {
+        avro_data::decode(self.root(), &self.names()?, payload)
     }
 
     pub(super) fn encode(&self, value: &Value, bytes: &mut Vec<u8>) -> Result<()> {
-        let names = self.names()?;
-        let datum = Datum::try_from(value.clone())?;
-        let datum = datum.resolve_with_names(self.root(), names.get_names())?;
-        check_nothing_is_dropped(value, &datum)?;
-        let writer = GenericDatumWriter::builder(self.root());
-        let writer = writer.resolved_schemata(names).build()?;
-        writer.write_value_ref(bytes, &datum)?;
-        Ok(())
+        Encoder::new(&self.names()?).encode(self.root(), value, false, bytes)
     }
 }
 
-/// Schema resolution ignores unknown fields, so a misspelled one would get its default.
-fn check_nothing_is_dropped(value: &Value, datum: &Datum) -> Result<()> {
-    match (value, datum) {
-        (_, Datum::Union(_, inner)) => check_nothing_is_dropped(value, inner),
-        (Value::Array(values), Datum::Array(items)) => (values.iter().zip(items))
-            .try_for_each(|(value, item)| check_nothing_is_dropped(value, item)),
-        (Value::Object(members), Datum::Map(entries)) => {
-            (entries.iter()).try_for_each(|(key, entry)| {
-                check_nothing_is_dropped(members.get(key).unwrap_or(&Value::Null), entry)
-            })
+pub(super) fn default_of(field: &RecordField) -> Option<&Value> {
+    field.custom_attributes.get(DEFAULT)
+}
+
+/// Hides from the library what Java accepts and it refuses, above all a default of another type.
+fn relax(schema: &mut Value) {
+    let members = match schema {
+        Value::Array(items) => return items.iter_mut().for_each(relax),
+        Value::Object(members) => members,
+        _ => return,
+    };
+    members.remove("doc");
+    if members.contains_key("fields") && members.get("type").is_some_and(|it| it == "error") {
+        members.insert("type".to_owned(), "record".into());
+    }
+    let fields = members.get_mut("fields").and_then(Value::as_array_mut);
+    for field in fields
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_object_mut)
+    {
+        if let Some(default) = field.remove("default") {
+            field.insert(DEFAULT.to_owned(), default);
         }
-        (Value::Object(members), Datum::Record(fields)) => {
-            members.iter().try_for_each(|(key, value)| {
-                let Some((_, field)) = fields.iter().find(|it| it.0 == *key) else {
-                    bail!("the schema has no field {key}");
-                };
-                check_nothing_is_dropped(value, field)
-            })
-        }
-        (Value::String(text), Datum::Enum(_, symbol)) if text != symbol => {
-            bail!("the enum has no symbol {text}")
-        }
-        _ => Ok(()),
+    }
+    for key in ["type", "fields", "items", "values"] {
+        members.get_mut(key).into_iter().for_each(relax);
     }
 }
+
+/// A type as it is encoded, without its logical type.
+#[derive(Clone, Copy)]
+pub(super) enum Encoded<'a> {
+    Primitive(&'static str),
+    Array(&'a Schema),
+    Map(&'a Schema),
+    Union(&'a [Schema]),
+    Record(&'a RecordSchema),
+    Enum(&'a EnumSchema),
+    Fixed(&'a FixedSchema),
+}
+
+pub(super) fn follow<'a>(schema: &'a Schema, names: &ResolvedSchema<'a>) -> &'a Schema {
+    match schema {
+        Schema::Ref { name } => names.get_names().get(name).copied().unwrap_or(schema),
+        _ => schema,
+    }
+}
+
+pub(super) fn encoded(schema: &Schema) -> Encoded<'_> {
+    Encoded::Primitive(match schema {
+        Schema::Array(array) => return Encoded::Array(&array.items),
+        Schema::Map(map) => return Encoded::Map(&map.types),
+        Schema::Union(union) => return Encoded::Union(union.variants()),
+        Schema::Record(record) => return Encoded::Record(record),
+        Schema::Enum(symbols) => return Encoded::Enum(symbols),
+        Schema::Fixed(fixed)
+        | Schema::Duration(fixed)
+        | Schema::Uuid(UuidSchema::Fixed(fixed))
+        | Schema::Decimal(DecimalSchema {
+            inner: InnerDecimalSchema::Fixed(fixed),
+            ..
+        }) => return Encoded::Fixed(fixed),
+        Schema::Null => "null",
+        Schema::Boolean => "boolean",
+        Schema::Int | Schema::Date | Schema::TimeMillis => "int",
+        Schema::Long
+        | Schema::TimeMicros
+        | Schema::TimestampMillis
+        | Schema::TimestampMicros
+        | Schema::TimestampNanos
+        | Schema::LocalTimestampMillis
+        | Schema::LocalTimestampMicros
+        | Schema::LocalTimestampNanos => "long",
+        Schema::Float => "float",
+        Schema::Double => "double",
+        Schema::String | Schema::Uuid(UuidSchema::String) => "string",
+        Schema::Bytes | Schema::BigDecimal | Schema::Decimal(_) | Schema::Uuid(_) => "bytes",
+        Schema::Ref { .. } => UNKNOWN,
+    })
+}
+
+pub(super) const UNKNOWN: &str = "an unknown type";
 
 /// Gives each name in full, and each primitive as a string. Unlike Avro's canonical form, it keeps
 /// defaults, logical types and every other attribute.

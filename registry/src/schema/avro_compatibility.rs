@@ -2,36 +2,24 @@
 //!
 //! The library's own check ignores the aliases of types, and does not follow names.
 
-use super::avro::Avro;
+use super::avro::{Avro, Encoded, UNKNOWN, default_of, encoded, follow};
+use super::avro_data::Encoder;
 use super::{PROBLEMS_MAX, problem};
 use apache_avro::Schema;
-use apache_avro::schema::{
-    DecimalSchema, EnumSchema, FixedSchema, InnerDecimalSchema, RecordSchema, ResolvedSchema,
-    UuidSchema,
-};
+use apache_avro::schema::{EnumSchema, FixedSchema, RecordSchema, ResolvedSchema};
+use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 
 /// Of the types inside one another, through their names too.
 const DEPTH_MAX: usize = 500;
 const STEPS_MAX: usize = 2_000_000;
 
-/// A type as it is encoded, without its logical type.
-#[derive(Clone, Copy)]
-enum Encoded<'a> {
-    Primitive(&'static str),
-    Array(&'a Schema),
-    Map(&'a Schema),
-    Union(&'a [Schema]),
-    Record(&'a RecordSchema),
-    Enum(&'a EnumSchema),
-    Fixed(&'a FixedSchema),
-}
-
 struct Checker<'a> {
     reader_names: &'a ResolvedSchema<'a>,
     writer_names: &'a ResolvedSchema<'a>,
     /// By reader and writer. A pair that is being checked has no problems, which ends recursion.
     records: HashMap<(*const RecordSchema, *const RecordSchema), Vec<String>>,
+    defaults: Encoder<'a>,
     depth: usize,
     steps: usize,
 }
@@ -43,6 +31,7 @@ pub(super) fn problems(reader: &Avro, writer: &Avro) -> Vec<String> {
         reader_names: &reader_names,
         writer_names: &writer_names,
         records: HashMap::new(),
+        defaults: Encoder::new(&reader_names),
         depth: 0,
         steps: 0,
     };
@@ -137,6 +126,12 @@ impl<'a> Checker<'a> {
         }
     }
 
+    fn is_valid(&self, schema: &Schema, default: &Value) -> bool {
+        self.defaults
+            .encode(schema, default, true, &mut Vec::new())
+            .is_ok()
+    }
+
     fn check_records(&mut self, reader: &'a RecordSchema, writer: &'a RecordSchema) -> Vec<String> {
         let key = (std::ptr::from_ref(reader), std::ptr::from_ref(writer));
         if let Some(known) = self.records.get(&key) {
@@ -152,8 +147,8 @@ impl<'a> Checker<'a> {
             let mut names = std::iter::once(&field.name).chain(&field.aliases);
             if let Some(schema) = names.find_map(|it| written.get(it)) {
                 problems.extend(self.check(&field.schema, schema, &place));
-            } else if field.default.is_none() {
-                let text = "the writer lacks it, and it has no default";
+            } else if !default_of(field).is_some_and(|it| self.is_valid(&field.schema, it)) {
+                let text = "the writer lacks it, and it has no default of its type";
                 problems.push(problem(&place, "READER_FIELD_MISSING_DEFAULT_VALUE", text));
             }
             problems.truncate(PROBLEMS_MAX);
@@ -162,48 +157,6 @@ impl<'a> Checker<'a> {
         problems
     }
 }
-
-fn follow<'a>(schema: &'a Schema, names: &'a ResolvedSchema<'a>) -> &'a Schema {
-    match schema {
-        Schema::Ref { name } => names.get_names().get(name).copied().unwrap_or(schema),
-        _ => schema,
-    }
-}
-
-fn encoded(schema: &Schema) -> Encoded<'_> {
-    Encoded::Primitive(match schema {
-        Schema::Array(array) => return Encoded::Array(&array.items),
-        Schema::Map(map) => return Encoded::Map(&map.types),
-        Schema::Union(union) => return Encoded::Union(union.variants()),
-        Schema::Record(record) => return Encoded::Record(record),
-        Schema::Enum(symbols) => return Encoded::Enum(symbols),
-        Schema::Fixed(fixed)
-        | Schema::Duration(fixed)
-        | Schema::Uuid(UuidSchema::Fixed(fixed))
-        | Schema::Decimal(DecimalSchema {
-            inner: InnerDecimalSchema::Fixed(fixed),
-            ..
-        }) => return Encoded::Fixed(fixed),
-        Schema::Null => "null",
-        Schema::Boolean => "boolean",
-        Schema::Int | Schema::Date | Schema::TimeMillis => "int",
-        Schema::Long
-        | Schema::TimeMicros
-        | Schema::TimestampMillis
-        | Schema::TimestampMicros
-        | Schema::TimestampNanos
-        | Schema::LocalTimestampMillis
-        | Schema::LocalTimestampMicros
-        | Schema::LocalTimestampNanos => "long",
-        Schema::Float => "float",
-        Schema::Double => "double",
-        Schema::String | Schema::Uuid(UuidSchema::String) => "string",
-        Schema::Bytes | Schema::BigDecimal | Schema::Decimal(_) | Schema::Uuid(_) => "bytes",
-        Schema::Ref { .. } => UNKNOWN,
-    })
-}
-
-const UNKNOWN: &str = "an unknown type";
 
 fn describe(schema: &Schema) -> String {
     match encoded(schema) {

@@ -1,8 +1,9 @@
 //! Parses JSON Schemas, and validates values.
 
+use super::json_compatibility::Document;
 use super::{Dependency, parse_json};
 use anyhow::{Context, Result, anyhow, ensure};
-use jsonschema::{Draft, Validator};
+use jsonschema::Validator;
 use serde_json::Value;
 
 /// The member of `definitions` that holds a dependency begins with this.
@@ -20,8 +21,7 @@ const DATA_KEYWORDS: [&str; 4] = ["const", "enum", "default", "examples"];
 
 pub(super) struct Json {
     /// It contains its dependencies, so two documents may have different versions of one URL.
-    pub(super) document: Value,
-    pub(super) draft: Draft,
+    pub(super) document: Document,
     validator: Validator,
     pub(super) normal_form: String,
 }
@@ -31,7 +31,13 @@ impl Json {
         let mut document = parse_json(text)?;
         let normal_form = document.to_string();
         link(&mut document, "", dependencies);
-        for (index, Dependency { name, definition }) in dependencies.iter().enumerate() {
+        for (
+            index,
+            Dependency {
+                name, definition, ..
+            },
+        ) in dependencies.iter().enumerate()
+        {
             let mut embedded = parse_json(&definition.text).with_context(|| name.clone())?;
             link(&mut embedded, &pointer_of(index), dependencies);
             if let Value::Object(members) = &mut embedded {
@@ -45,24 +51,21 @@ impl Json {
             );
             definitions[format!("{DEPENDENCY_PREFIX}{index}")] = embedded;
         }
-        // Without `$schema`, Confluent's serializers assume this draft too.
-        let draft = Draft::Draft7.detect(&document);
-        let options = jsonschema::options().with_draft(draft).offline();
+        let document = Document(document);
+        let options = jsonschema::options().with_draft(document.draft()).offline();
         let validator = options
-            .build(&document)
+            .build(&document.0)
             .map_err(|error| anyhow!("{error}"))?;
         Ok(Json {
             document,
-            draft,
             validator,
             normal_form,
         })
     }
 
-    pub(super) fn encode(&self, value: &Value, bytes: &mut Vec<u8>) -> Result<()> {
+    pub(super) fn validate(&self, value: &Value) -> Result<()> {
         let validated = self.validator.validate(value);
-        validated.map_err(|error| anyhow!("at #{}: {error}", error.instance_path()))?;
-        Ok(serde_json::to_writer(bytes, value)?)
+        validated.map_err(|error| anyhow!("at #{}: {error}", error.instance_path()))
     }
 }
 
@@ -99,10 +102,12 @@ fn linked(target: &str, own: &str, dependencies: &[Dependency]) -> Option<String
         own.to_owned()
     } else {
         // A relative URL may stand for the whole one, which is the reference's name.
-        let suffix = format!("/{}", url.trim_start_matches("./"));
-        let names = || dependencies.iter().map(|it| format!("/{}", it.name));
+        let suffix = format!("/{}", url.trim_start_matches(['.', '/']));
+        let has_suffix =
+            |index: &usize| format!("/{}", dependencies[*index].name).ends_with(&suffix);
+        let similar = Vec::from_iter((0..dependencies.len()).filter(has_suffix));
         let exact = dependencies.iter().position(|it| it.name == url);
-        pointer_of(exact.or_else(|| names().position(|it| it.ends_with(&suffix)))?)
+        pointer_of(exact.or(similar.first().copied().filter(|_| similar.len() == 1))?)
     };
     let is_anchor = !fragment.is_empty() && !fragment.starts_with('/');
     Some(if is_anchor {

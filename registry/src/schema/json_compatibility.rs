@@ -2,9 +2,10 @@
 //!
 //! The library decides that. This file finds the place and the keyword that a refusal names.
 
-use super::json::Json;
+use super::json_helper::undecided;
 use super::problem;
 use anyhow::Result;
+use jsonschema::Draft;
 use jsonschema::canonical::{self, CanonicalSchema, Containment};
 use serde_json::{Map, Value};
 
@@ -22,38 +23,55 @@ const ANNOTATIONS: [&str; 9] = [
     "title",
 ];
 
-pub(super) fn problems(reader: &Json, writer: &Json) -> Vec<String> {
-    if reader.document == writer.document {
-        return Vec::new();
+/// A schema with its dependencies inside it.
+pub(super) struct Document(pub(super) Value);
+
+impl Document {
+    /// Without `$schema`, Confluent's serializers assume draft 7 too.
+    pub(super) fn draft(&self) -> Draft {
+        Draft::Draft7.detect(&self.0)
     }
+}
+
+/// Reports a refusal at once, and again once it has found the place.
+pub(super) fn compare(
+    reader: &Document,
+    writer: &Document,
+    report: impl Fn(&[String]) -> Result<()>,
+) -> Result<()> {
     let mut comparison = Comparison {
         reader,
         writer,
         places_left: EXPLAINED_PLACES_MAX,
     };
-    let reason = match comparison.covers("") {
-        Ok(Containment::Yes) => return Vec::new(),
-        Ok(Containment::No) => return vec![comparison.explain("")],
-        Ok(Containment::Unknown(reason)) => reason.as_str().replace('_', " "),
-        Err(error) => error.to_string(),
-    };
-    let text = format!("compatibility cannot be decided: {reason}; set the level NONE to go on");
-    vec![problem("the schema", "UNDECIDED", &text)]
+    match comparison.covers("") {
+        Ok(Containment::Yes) => report(&[]),
+        Ok(Containment::No) => {
+            report(&[problem(
+                "the schema",
+                "NARROWED",
+                "the reader rejects values that the writer allows",
+            )])?;
+            report(&[comparison.explain("")])
+        }
+        Ok(Containment::Unknown(reason)) => {
+            report(&[undecided(&reason.as_str().replace('_', " "))])
+        }
+        Err(error) => report(&[undecided(&error.to_string())]),
+    }
 }
 
 struct Comparison<'a> {
-    reader: &'a Json,
-    writer: &'a Json,
+    reader: &'a Document,
+    writer: &'a Document,
     places_left: usize,
 }
 
-fn canonical_at(schema: &Json, pointer: &str) -> Result<CanonicalSchema> {
+fn canonical_at(schema: &Document, pointer: &str) -> Result<CanonicalSchema> {
     // Kafka's serializers do not check `format`.
-    let options = canonical::options().with_draft(schema.draft).offline();
+    let options = canonical::options().with_draft(schema.draft()).offline();
     let options = options.should_validate_formats(false);
-    Ok(options
-        .prepare(&schema.document)?
-        .canonicalize_at(pointer)?)
+    Ok(options.prepare(&schema.0)?.canonicalize_at(pointer)?)
 }
 
 impl Comparison<'_> {
@@ -64,8 +82,8 @@ impl Comparison<'_> {
 
     /// The reader rejects a value at this pointer that the writer accepts.
     fn explain(&mut self, pointer: &str) -> String {
-        let members = |schema: &Json| {
-            let members = schema.document.pointer(pointer).and_then(Value::as_object);
+        let members = |schema: &Document| {
+            let members = schema.0.pointer(pointer).and_then(Value::as_object);
             members.cloned().unwrap_or_default()
         };
         let new = members(self.reader);
@@ -82,7 +100,7 @@ impl Comparison<'_> {
             .and_then(|it| it.as_str()?.strip_prefix('#'));
         inner.extend(target.map(str::to_owned));
         for inner in inner {
-            let [new, old] = [self.reader, self.writer].map(|it| it.document.pointer(&inner));
+            let [new, old] = [self.reader, self.writer].map(|it| it.0.pointer(&inner));
             let may_differ = new != old || new.is_some_and(|it| it.to_string().contains("$ref"));
             if self.places_left > 0 && may_differ && new.zip(old).is_some() {
                 self.places_left -= 1;

@@ -2,13 +2,17 @@
 
 mod avro;
 mod avro_compatibility;
+mod avro_data;
 mod json;
 mod json_compatibility;
+mod json_helper;
 mod protobuf;
 
+pub use self::json_helper::run_if_helper;
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
+use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 
@@ -82,6 +86,8 @@ pub type Lookup<'a> = dyn FnMut(&Reference) -> Result<Arc<Definition>> + 'a;
 
 struct Dependency {
     name: String,
+    subject: String,
+    version: i32,
     definition: Arc<Definition>,
 }
 
@@ -106,6 +112,7 @@ impl Schema {
         };
         resolver.add_references_of(definition)?;
         let text = &definition.text;
+        ensure!(!text.trim().is_empty(), "it is empty");
         let dependencies = &resolver.found;
         Ok(Schema(match definition.schema_type {
             SchemaType::Avro => Format::Avro(Box::new(avro::Avro::parse(text, dependencies)?)),
@@ -149,7 +156,7 @@ impl Schema {
             }
             (Format::Protobuf(reader), Format::Protobuf(writer)) => reader.problems_reading(writer),
             (Format::Json(reader), Format::Json(writer)) => {
-                json_compatibility::problems(reader, writer)
+                json_helper::problems(&reader.document, &writer.document)
             }
             _ => vec![problem(
                 "the schema",
@@ -161,22 +168,29 @@ impl Schema {
         problems
     }
 
-    /// `payload` is what follows the id.
-    pub fn decode(&self, payload: &[u8]) -> Result<Value> {
+    /// One line of JSON. `payload` is what follows the id.
+    pub fn decode(&self, payload: &[u8]) -> Result<String> {
         match &self.0 {
             Format::Avro(schema) => schema.decode(payload),
             Format::Protobuf(schema) => schema.decode(payload),
-            Format::Json(_) => Ok(serde_json::from_slice(payload)?),
+            // Parsing would round long numbers.
+            Format::Json(_) => {
+                let json: &RawValue = serde_json::from_slice(payload)?;
+                Ok(json.get().replace(['\n', '\r'], ""))
+            }
         }
     }
 
     /// Appends what follows the id. `message` names a Protobuf message other than the first.
-    pub fn encode(&self, value: &Value, message: Option<&str>, bytes: &mut Vec<u8>) -> Result<()> {
+    pub fn encode(&self, json: &[u8], message: Option<&str>, bytes: &mut Vec<u8>) -> Result<()> {
+        let value = &serde_json::from_slice(json).context("it is not JSON")?;
         match &self.0 {
             Format::Protobuf(schema) => schema.encode(value, message, bytes),
             _ if message.is_some() => bail!("only a Protobuf schema has messages"),
             Format::Avro(schema) => schema.encode(value, bytes),
-            Format::Json(schema) => schema.encode(value, bytes),
+            Format::Json(schema) => schema
+                .validate(value)
+                .map(|()| bytes.extend(json.trim_ascii())),
         }
     }
 }
@@ -200,14 +214,25 @@ impl Resolver<'_, '_> {
             "it has more than {REFERENCES_MAX} references"
         );
         for reference in &definition.references {
-            if self.found.iter().any(|it| it.name == reference.name) {
-                continue;
-            }
             let Reference {
                 name,
                 subject,
                 version,
             } = reference;
+            let known = self.found.iter().find(|it| it.name == *name);
+            // Versions of a Protobuf file read each other's data, so the newest can stand for all.
+            let is_version = definition.schema_type == SchemaType::Protobuf
+                && known.is_some_and(|it| it.subject == *subject);
+            let is_covered = |it: &Dependency| {
+                it.subject == *subject
+                    && (it.version == *version || is_version && it.version > *version)
+            };
+            if known.is_some_and(is_covered) {
+                continue;
+            }
+            let known = known
+                .map(|it| it.definition.clone())
+                .filter(|_| !is_version);
             let is_same = |it: &Reference| it.subject == *subject && it.version == *version;
             ensure!(
                 !self.path.iter().any(is_same),
@@ -223,6 +248,13 @@ impl Resolver<'_, '_> {
                 found.schema_type == definition.schema_type,
                 "the reference {name} has another format"
             );
+            if let Some(known) = known {
+                ensure!(
+                    known == found,
+                    "its references give two different schemas the name {name}"
+                );
+                continue;
+            }
             self.bytes += found.text.len();
             ensure!(
                 self.bytes <= TOTAL_BYTES_MAX,
@@ -236,8 +268,11 @@ impl Resolver<'_, '_> {
                 self.found.len() < REFERENCES_MAX,
                 "it refers to more than {REFERENCES_MAX} schemas"
             );
+            self.found.retain(|it| it.name != *name);
             self.found.push(Dependency {
                 name: name.clone(),
+                subject: subject.clone(),
+                version: *version,
                 definition: found,
             });
         }

@@ -12,8 +12,10 @@ fn parse(schema_type: SchemaType, text: &str) -> Schema {
 
 fn round_trip(schema: &Schema, value: &Value, message: Option<&str>) -> Value {
     let mut bytes = Vec::new();
-    schema.encode(value, message, &mut bytes).unwrap();
-    schema.decode(&bytes).unwrap()
+    schema
+        .encode(value.to_string().as_bytes(), message, &mut bytes)
+        .unwrap();
+    serde_json::from_str(&schema.decode(&bytes).unwrap()).unwrap()
 }
 
 const PROTO2: &str = r#"
@@ -92,7 +94,7 @@ fn avro_data_keeps_its_values_as_json() {
     let mut row = json!({
         "optional": "text", "large": i64::MAX, "ratio": 0.1, "state": "OPEN",
         "time": 1_700_000_000_000_i64, "day": 19_000, "key": "123e4567-e89b-12d3-a456-426614174000",
-        "raw": [0, 255], "price": [4, 210], "counts": {"a": [1, 2]}, "next": null,
+        "raw": "\0\u{ff}", "price": "-12.30", "counts": {"a": [1, 2]}, "next": null,
     });
     row["next"] = row.clone();
     assert_eq!(round_trip(&schema, &row, None), row);
@@ -114,4 +116,92 @@ fn a_long_chain_of_avro_types_is_undecided() {
     let comparing = thread.spawn(move || chain("long").problems_reading(&chain("int")));
     let problems = comparing.unwrap().join().unwrap();
     assert!(problems[0].ends_with("(UNDECIDED)"), "{problems:?}");
+}
+
+#[test]
+fn avro_values_have_the_bytes_of_the_specification() {
+    let decimal = r#"{"type":"bytes","logicalType":"decimal","precision":4,"scale":2}"#;
+    let fixed = r#"{"type":"fixed","name":"F","size":3,"logicalType":"decimal","precision":4}"#;
+    let events =
+        r#"[{"type":"record","name":"A","fields":[]},{"type":"record","name":"B","fields":[]}]"#;
+    let cases: [(&str, &str, &[u8]); 9] = [
+        (decimal, r#""12.34""#, &[4, 4, 210]),
+        (decimal, r#""0.00""#, &[2, 0]),
+        (fixed, r#""-2""#, &[255, 255, 254]),
+        (events, r#"{"B":{}}"#, &[2]),
+        (r#"["float","long"]"#, "-65", &[2, 129, 1]),
+        (r#"["bytes","string"]"#, r#""a""#, &[2, 2, 97]),
+        (r#"["bytes","string"]"#, r#"{"bytes":"a"}"#, &[0, 2, 97]),
+        (r#""float""#, r#""-Infinity""#, &[0, 0, 128, 255]),
+        (
+            r#"{"type":"map","values":"null"}"#,
+            r#"{"a":null}"#,
+            &[2, 2, 97, 0],
+        ),
+    ];
+    for (text, json, expected) in cases {
+        let schema = parse(SchemaType::Avro, text);
+        let mut bytes = Vec::new();
+        schema.encode(json.as_bytes(), None, &mut bytes).unwrap();
+        assert_eq!(bytes, expected, "{json}");
+        assert_eq!(schema.decode(expected).unwrap(), json);
+    }
+    for (text, json) in [
+        (decimal, "1.234"),
+        (decimal, "100"),
+        (decimal, r#""1e999999999""#),
+        (events, "{}"),
+    ] {
+        let encoded = parse(SchemaType::Avro, text).encode(json.as_bytes(), None, &mut Vec::new());
+        assert!(encoded.is_err(), "{json}");
+    }
+}
+
+#[test]
+fn an_avro_default_of_another_type_matters_only_where_it_is_needed() {
+    let record = |fields: &str| {
+        parse(
+            SchemaType::Avro,
+            &format!(r#"{{"type":"record","name":"R","doc":null,"fields":[{fields}]}}"#),
+        )
+    };
+    let sloppy = record(r#"{"name":"n","type":"string","default":null}"#);
+    assert_eq!(
+        sloppy.problems_reading(&record(r#"{"name":"n","type":"string"}"#)),
+        [""; 0]
+    );
+    assert_eq!(sloppy.problems_reading(&record("")).len(), 1);
+}
+
+#[test]
+fn json_data_keeps_its_digits() {
+    let schema = parse(SchemaType::Json, "{}");
+    let json = "[12345678901234567890123, 1234567890.1234567891]";
+    let mut bytes = Vec::new();
+    schema.encode(json.as_bytes(), None, &mut bytes).unwrap();
+    assert_eq!(schema.decode(&bytes).unwrap(), json);
+}
+
+#[test]
+fn every_built_in_protobuf_file_compiles() {
+    for (name, _) in protobuf::BUILT_IN {
+        let schema = parse(SchemaType::Protobuf, &format!("import \"{name}\";"));
+        assert!(schema.descriptor().is_some());
+    }
+}
+
+#[test]
+fn one_name_for_two_schemas_is_refused() {
+    let definition = |text: &str, subjects: &[&str]| Definition {
+        schema_type: SchemaType::Json,
+        references: Vec::from_iter(subjects.iter().map(|it| Reference {
+            name: "common.json".to_owned(),
+            subject: (*it).to_owned(),
+            version: 1,
+        })),
+        text: text.to_owned(),
+    };
+    let mut lookup = |it: &Reference| Ok(Arc::new(definition(&it.subject, &[])));
+    let error = Schema::parse(&definition("{}", &["true", "false"]), &mut lookup).err();
+    assert!(error.unwrap().to_string().contains("two different schemas"));
 }

@@ -132,7 +132,7 @@ impl Checker {
     }
 }
 
-fn is_required(field: &FieldDescriptor) -> bool {
+pub(super) fn is_required(field: &FieldDescriptor) -> bool {
     field.cardinality() == Cardinality::Required
 }
 

@@ -7,7 +7,9 @@ use super::{Dependency, NESTING_MAX};
 use anyhow::{Context, Result, anyhow, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use prost_reflect::prost::{Message, encoding};
-use prost_reflect::{DynamicMessage, FileDescriptor, MessageDescriptor, SerializeOptions};
+use prost_reflect::{
+    DynamicMessage, FileDescriptor, MessageDescriptor, ReflectMessage, SerializeOptions,
+};
 use protox::file::{File, FileResolver, GoogleFileResolver};
 use serde_json::Value;
 use std::collections::HashMap;
@@ -22,15 +24,24 @@ macro_rules! built_in {
 }
 
 /// Confluent's serializers register no reference for these, nor for `google/protobuf`.
-const BUILT_IN: &[(&str, &str)] = built_in![
+pub(super) const BUILT_IN: &[(&str, &str)] = built_in![
     "confluent/meta.proto",
     "confluent/type/decimal.proto",
+    "google/type/calendar_period.proto",
+    "google/type/color.proto",
     "google/type/date.proto",
+    "google/type/datetime.proto",
     "google/type/dayofweek.proto",
     "google/type/decimal.proto",
+    "google/type/expr.proto",
+    "google/type/fraction.proto",
     "google/type/interval.proto",
     "google/type/latlng.proto",
     "google/type/money.proto",
+    "google/type/month.proto",
+    "google/type/phone_number.proto",
+    "google/type/postal_address.proto",
+    "google/type/quaternion.proto",
     "google/type/timeofday.proto"
 ];
 
@@ -70,7 +81,10 @@ impl FileResolver for Sources {
 impl Protobuf {
     pub(super) fn parse(text: &str, dependencies: &[Dependency]) -> Result<Protobuf> {
         let mut texts = HashMap::new();
-        for Dependency { name, definition } in dependencies {
+        for Dependency {
+            name, definition, ..
+        } in dependencies
+        {
             check_nesting(&definition.text)?;
             texts.insert(name.clone(), definition.text.clone());
         }
@@ -111,7 +125,7 @@ impl Protobuf {
 
     /// The payload begins with the path to its message: a count and so many indexes, all zigzag
     /// varints. A count of 0 stands for the first message.
-    pub(super) fn decode(&self, mut payload: &[u8]) -> Result<Value> {
+    pub(super) fn decode(&self, mut payload: &[u8]) -> Result<String> {
         let mut next = || {
             let number = encoding::decode_varint(&mut payload)?;
             ensure!(number % 2 == 0, "a message index is negative");
@@ -128,7 +142,9 @@ impl Protobuf {
         let options = SerializeOptions::new().use_proto_field_name(true);
         let options = options.skip_default_fields(false);
         let decoded = DynamicMessage::decode(message, payload)?;
-        Ok(decoded.serialize_with_options(serde_json::value::Serializer, &options)?)
+        let mut json = serde_json::Serializer::new(Vec::new());
+        decoded.serialize_with_options(&mut json, &options)?;
+        Ok(String::from_utf8(json.into_inner())?)
     }
 
     pub(super) fn encode(
@@ -147,7 +163,9 @@ impl Protobuf {
         for index in indexes {
             encoding::encode_varint(u64::from(index.unsigned_abs()) * 2, bytes);
         }
-        Ok(DynamicMessage::deserialize(message, value)?.encode(bytes)?)
+        let message = DynamicMessage::deserialize(message, value)?;
+        check_required(&prost_reflect::Value::Message(message.clone()))?;
+        Ok(message.encode(bytes)?)
     }
 
     fn message(&self, name: Option<&str>) -> Result<MessageDescriptor> {
@@ -162,6 +180,29 @@ impl Protobuf {
         let mut found = names.iter().filter_map(|it| pool.get_message_by_name(it));
         let found = found.find(|it| it.parent_file() == self.file);
         found.with_context(|| format!("the schema has no message {name}"))
+    }
+}
+
+/// Other libraries refuse to read a message without these.
+fn check_required(value: &prost_reflect::Value) -> Result<()> {
+    match value {
+        prost_reflect::Value::List(items) => items.iter().try_for_each(check_required),
+        prost_reflect::Value::Map(entries) => entries.values().try_for_each(check_required),
+        prost_reflect::Value::Message(message) => {
+            for field in message
+                .descriptor()
+                .fields()
+                .filter(compatibility::is_required)
+            {
+                ensure!(
+                    message.has_field(&field),
+                    "the field {} is missing",
+                    field.full_name()
+                );
+            }
+            message.fields().try_for_each(|it| check_required(it.1))
+        }
+        _ => Ok(()),
     }
 }
 

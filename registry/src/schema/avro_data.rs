@@ -1,0 +1,475 @@
+//! Converts between Avro's binary encoding and JSON, along a schema.
+//!
+//! The library's own conversion ignores the schema, so it confuses decimals and the branches of
+//! unions. This form is that of Avro's specification, except that a decimal is its digits, and a
+//! union names its branch only if the value could be of another one.
+
+use super::avro::{Encoded, default_of, encoded, follow};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use apache_avro::Schema;
+use apache_avro::schema::{DecimalSchema, RecordSchema, ResolvedSchema};
+use bigdecimal::BigDecimal;
+use bigdecimal::num_bigint::BigInt;
+use prost_reflect::prost::encoding::{decode_varint, encode_varint};
+use serde_json::{Map, Value, json};
+use std::cell::Cell;
+use std::fmt::Write;
+
+const DEPTH_MAX: usize = 10_000;
+/// Nulls take no bytes, so a short record could have any number of them.
+const JSON_BYTES_MAX: usize = 64 << 20;
+const STEPS_MAX: usize = 10_000_000;
+const DECIMAL_DIGITS_MAX: usize = 1_000;
+/// A JSON number with more may have been rounded by the parser.
+const EXACT_DIGITS_MAX: u64 = 15;
+
+/// What the JSON of a type looks like.
+#[derive(PartialEq)]
+enum Shape {
+    Object,
+    Text,
+    Other,
+}
+
+fn shape(schema: &Schema) -> Shape {
+    match encoded(schema) {
+        Encoded::Record(_) | Encoded::Map(_) => Shape::Object,
+        Encoded::Enum(_) | Encoded::Fixed(_) | Encoded::Primitive("bytes" | "string") => {
+            Shape::Text
+        }
+        Encoded::Primitive(_) | Encoded::Array(_) | Encoded::Union(_) => Shape::Other,
+    }
+}
+
+fn branch_name(schema: &Schema) -> String {
+    match encoded(schema) {
+        Encoded::Primitive(name) => name.to_owned(),
+        Encoded::Array(_) => "array".to_owned(),
+        Encoded::Map(_) | Encoded::Union(_) => "map".to_owned(),
+        Encoded::Record(record) => record.name.fullname(None),
+        Encoded::Enum(symbols) => symbols.name.fullname(None),
+        Encoded::Fixed(fixed) => fixed.name.fullname(None),
+    }
+}
+
+fn needs_name(branch: &Schema, branches: &[Schema], names: &ResolvedSchema<'_>) -> bool {
+    let own = shape(branch);
+    let alike = branches.iter().filter(|it| shape(follow(it, names)) == own);
+    own != Shape::Other
+        && !matches!(encoded(branch), Encoded::Primitive("string"))
+        && alike.count() > 1
+}
+
+pub(super) fn decode(
+    schema: &Schema,
+    names: &ResolvedSchema<'_>,
+    payload: &[u8],
+) -> Result<String> {
+    let mut decoder = Decoder {
+        names,
+        rest: payload,
+        json: String::new(),
+    };
+    decoder.value(schema, 0)?;
+    let left = decoder.rest.len();
+    ensure!(left == 0, "{left} bytes are left over");
+    Ok(decoder.json)
+}
+
+struct Decoder<'a> {
+    names: &'a ResolvedSchema<'a>,
+    rest: &'a [u8],
+    json: String,
+}
+
+impl<'a> Decoder<'a> {
+    fn long(&mut self) -> Result<i64> {
+        let zigzag = decode_varint(&mut self.rest).map_err(|_| anyhow!("a number is cut off"))?;
+        Ok((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
+    }
+
+    fn length(&mut self) -> Result<usize> {
+        usize::try_from(self.long()?).context("a length or an index is negative")
+    }
+
+    fn take(&mut self, count: usize) -> Result<&'a [u8]> {
+        self.rest.split_off(..count).context("it is cut off")
+    }
+
+    fn bytes(&mut self) -> Result<&'a [u8]> {
+        let count = self.length()?;
+        self.take(count)
+    }
+
+    fn push(&mut self, value: impl serde::Serialize) -> Result<()> {
+        self.json += &serde_json::to_string(&value)?;
+        Ok(())
+    }
+
+    fn push_float(&mut self, number: impl serde::Serialize + Into<f64> + Copy) -> Result<()> {
+        match number.into() {
+            f64::INFINITY => self.push("Infinity"),
+            f64::NEG_INFINITY => self.push("-Infinity"),
+            other if other.is_nan() => self.push("NaN"),
+            _ => self.push(number),
+        }
+    }
+
+    fn push_bytes(&mut self, schema: &Schema, bytes: &[u8]) -> Result<()> {
+        let Schema::Decimal(decimal) = schema else {
+            return self.push(String::from_iter(bytes.iter().copied().map(char::from)));
+        };
+        ensure!(
+            bytes.len().max(decimal.scale) <= DECIMAL_DIGITS_MAX,
+            "a decimal is too long"
+        );
+        let number = BigDecimal::new(BigInt::from_signed_bytes_be(bytes), decimal.scale as i64);
+        self.push(number.to_plain_string())
+    }
+
+    /// Replaces the comma after the last member, if there is one.
+    fn close(&mut self, bracket: char) {
+        self.json.truncate(self.json.trim_end_matches(',').len());
+        self.json.push(bracket);
+    }
+
+    fn value(&mut self, schema: &'a Schema, depth: usize) -> Result<()> {
+        ensure!(depth < DEPTH_MAX, "it is nested too deeply");
+        ensure!(self.json.len() < JSON_BYTES_MAX, "its JSON is too large");
+        let schema = follow(schema, self.names);
+        match encoded(schema) {
+            Encoded::Primitive("null") => self.push(()),
+            Encoded::Primitive("boolean") => self.take(1).and_then(|it| self.push(it != [0])),
+            Encoded::Primitive("int" | "long") => self.long().and_then(|it| self.push(it)),
+            Encoded::Primitive("float") => {
+                let number = f32::from_le_bytes(self.take(4)?.try_into()?);
+                self.push_float(number)
+            }
+            Encoded::Primitive("double") => {
+                let number = f64::from_le_bytes(self.take(8)?.try_into()?);
+                self.push_float(number)
+            }
+            Encoded::Primitive("string") => {
+                self.bytes().and_then(|it| self.push(str::from_utf8(it)?))
+            }
+            Encoded::Primitive(_) => self.bytes().and_then(|it| self.push_bytes(schema, it)),
+            Encoded::Fixed(fixed) => self
+                .take(fixed.size)
+                .and_then(|it| self.push_bytes(schema, it)),
+            Encoded::Enum(symbols) => {
+                let symbol = symbols.symbols.get(self.length()?);
+                self.push(symbol.context("the enum has no symbol with its index")?)
+            }
+            Encoded::Union(branches) => {
+                let branch = branches.get(self.length()?);
+                let branch = follow(
+                    branch.context("the union has no branch with its index")?,
+                    self.names,
+                );
+                let is_named = needs_name(branch, branches, self.names);
+                if is_named {
+                    write!(self.json, "{{{}:", json!(branch_name(branch)))?;
+                }
+                self.value(branch, depth + 1)?;
+                self.json.extend(is_named.then_some('}'));
+                Ok(())
+            }
+            Encoded::Array(items) => self.blocks(items, false, depth),
+            Encoded::Map(values) => self.blocks(values, true, depth),
+            Encoded::Record(record) => {
+                self.json.push('{');
+                for field in &record.fields {
+                    self.push(&field.name)?;
+                    self.json.push(':');
+                    self.value(&field.schema, depth + 1)?;
+                    self.json.push(',');
+                }
+                self.close('}');
+                Ok(())
+            }
+        }
+    }
+
+    fn blocks(&mut self, items: &'a Schema, has_keys: bool, depth: usize) -> Result<()> {
+        self.json.push(if has_keys { '{' } else { '[' });
+        loop {
+            let count = self.long()?;
+            if count == 0 {
+                self.close(if has_keys { '}' } else { ']' });
+                return Ok(());
+            }
+            // The block's size in bytes follows a negative count.
+            if count < 0 {
+                self.long()?;
+            }
+            for _ in 0..count.unsigned_abs() {
+                if has_keys {
+                    self.value(&Schema::String, depth + 1)?;
+                    self.json.push(':');
+                }
+                self.value(items, depth + 1)?;
+                self.json.push(',');
+            }
+        }
+    }
+}
+
+pub(super) struct Encoder<'a> {
+    names: &'a ResolvedSchema<'a>,
+    /// Unions are tried, and defaults may contain defaults.
+    steps: Cell<usize>,
+}
+
+#[derive(Clone, Copy)]
+struct Place {
+    depth: usize,
+    /// A default has no names of branches, and gives a decimal as its bytes.
+    is_default: bool,
+}
+
+fn put_long(number: i64, bytes: &mut Vec<u8>) {
+    encode_varint(((number << 1) ^ (number >> 63)) as u64, bytes);
+}
+
+fn put_bytes(content: &[u8], bytes: &mut Vec<u8>) {
+    put_long(content.len() as i64, bytes);
+    bytes.extend_from_slice(content);
+}
+
+impl<'a> Encoder<'a> {
+    pub(super) fn new(names: &'a ResolvedSchema<'a>) -> Self {
+        Encoder {
+            names,
+            steps: Cell::new(0),
+        }
+    }
+
+    pub(super) fn encode(
+        &self,
+        schema: &Schema,
+        value: &Value,
+        is_default: bool,
+        bytes: &mut Vec<u8>,
+    ) -> Result<()> {
+        self.value(
+            schema,
+            value,
+            Place {
+                depth: 0,
+                is_default,
+            },
+            bytes,
+        )
+    }
+
+    fn value(
+        &self,
+        schema: &Schema,
+        value: &Value,
+        mut place: Place,
+        bytes: &mut Vec<u8>,
+    ) -> Result<()> {
+        place.depth += 1;
+        self.steps.update(|it| it + 1);
+        ensure!(
+            place.depth < 500 && self.steps.get() < STEPS_MAX,
+            "it is too complex"
+        );
+        let schema = follow(schema, self.names);
+        let mismatch = || format!("expected a value of the type {}", branch_name(schema));
+        let float = || match value.as_str() {
+            Some(text @ ("NaN" | "Infinity" | "-Infinity")) => text.parse().ok(),
+            _ => value.as_f64(),
+        };
+        match (encoded(schema), value) {
+            (Encoded::Primitive("null"), Value::Null) => {}
+            (Encoded::Primitive("boolean"), Value::Bool(flag)) => bytes.push(u8::from(*flag)),
+            (Encoded::Primitive(name @ ("int" | "long")), _) => {
+                let fits = |it: &i64| name == "long" || i32::try_from(*it).is_ok();
+                put_long(value.as_i64().filter(fits).with_context(mismatch)?, bytes);
+            }
+            (Encoded::Primitive("float"), _) => {
+                let number = float().filter(|it| (*it as f32).is_finite() == it.is_finite());
+                bytes.extend((number.with_context(mismatch)? as f32).to_le_bytes());
+            }
+            (Encoded::Primitive("double"), _) => {
+                bytes.extend(float().with_context(mismatch)?.to_le_bytes())
+            }
+            (Encoded::Primitive("string"), Value::String(text)) => {
+                put_bytes(text.as_bytes(), bytes)
+            }
+            (Encoded::Primitive("bytes"), _) => {
+                put_bytes(&content(schema, value, place, 0)?, bytes)
+            }
+            (Encoded::Fixed(fixed), _) => {
+                let content = content(schema, value, place, fixed.size)?;
+                ensure!(content.len() == fixed.size, "expected {} bytes", fixed.size);
+                bytes.extend(content);
+            }
+            (Encoded::Enum(symbols), Value::String(text)) => {
+                let index = symbols.symbols.iter().position(|it| it == text);
+                put_long(
+                    index.with_context(|| format!("the enum has no symbol {text}"))? as i64,
+                    bytes,
+                );
+            }
+            (Encoded::Array(schema), Value::Array(items)) => {
+                put_long(items.len() as i64, bytes);
+                for (index, item) in items.iter().enumerate() {
+                    self.value(schema, item, place, bytes)
+                        .with_context(|| format!("item {index}"))?;
+                }
+                bytes.extend((!items.is_empty()).then_some(0));
+            }
+            (Encoded::Map(schema), Value::Object(members)) => {
+                put_long(members.len() as i64, bytes);
+                for (key, member) in members {
+                    put_bytes(key.as_bytes(), bytes);
+                    self.value(schema, member, place, bytes)
+                        .with_context(|| format!("key {key}"))?;
+                }
+                bytes.extend((!members.is_empty()).then_some(0));
+            }
+            (Encoded::Record(record), Value::Object(members)) => {
+                self.record(record, members, place, bytes)?
+            }
+            (Encoded::Union(branches), _) => bytes.extend(self.union(branches, value, place)?),
+            _ => bail!(mismatch()),
+        }
+        Ok(())
+    }
+
+    fn record(
+        &self,
+        record: &RecordSchema,
+        members: &Map<String, Value>,
+        place: Place,
+        bytes: &mut Vec<u8>,
+    ) -> Result<()> {
+        let is_known = |key: &&String| record.fields.iter().any(|it| it.name == **key);
+        if let Some(key) = members.keys().find(|it| !is_known(it)) {
+            bail!("{} has no field {key}", record.name.name());
+        }
+        for field in &record.fields {
+            let given = members.get(&field.name);
+            let value = given.or(default_of(field));
+            let value = value.with_context(|| format!("the field {} is missing", field.name))?;
+            let is_default = place.is_default || given.is_none();
+            let encoded = self.value(
+                &field.schema,
+                value,
+                Place {
+                    is_default,
+                    ..place
+                },
+                bytes,
+            );
+            encoded.with_context(|| format!("field {}", field.name))?;
+        }
+        Ok(())
+    }
+
+    fn union(&self, branches: &[Schema], value: &Value, place: Place) -> Result<Vec<u8>> {
+        let branch = |index: usize| follow(&branches[index], self.names);
+        let attempt = |index: usize, value: &Value| {
+            let mut bytes = Vec::new();
+            put_long(index as i64, &mut bytes);
+            self.value(branch(index), value, place, &mut bytes)
+                .map(|()| bytes)
+        };
+        let wrapper = value
+            .as_object()
+            .filter(|it| it.len() == 1 && !place.is_default);
+        let named = wrapper
+            .and_then(|it| it.iter().next())
+            .and_then(|(key, inner)| {
+                let is_named = |name: String| name == *key || name.rsplit('.').next() == Some(key);
+                Some((
+                    (0..branches.len()).find(|it| is_named(branch_name(branch(*it))))?,
+                    inner,
+                ))
+            });
+        if let Some((index, inner)) =
+            named.filter(|it| needs_name(branch(it.0), branches, self.names))
+        {
+            return attempt(index, inner);
+        }
+        // Those that keep a value exactly come first.
+        let rank = |index: &usize| match encoded(branch(*index)) {
+            Encoded::Primitive("int" | "long" | "string") => 0,
+            Encoded::Primitive("double") => 1,
+            _ => 2,
+        };
+        let mut order = Vec::from_iter(0..branches.len());
+        order.sort_by_key(rank);
+        let mut matches = Vec::new();
+        let mut errors = Vec::new();
+        for index in order {
+            match attempt(index, value) {
+                Ok(bytes)
+                    if place.is_default || !needs_name(branch(index), branches, self.names) =>
+                {
+                    return Ok(bytes);
+                }
+                Ok(bytes) => matches.push((index, bytes)),
+                Err(error) => errors.push(format!("{error:#}")),
+            }
+        }
+        match (matches.pop(), named) {
+            (Some((_, bytes)), _) if matches.is_empty() => Ok(bytes),
+            (Some((index, _)), _) => {
+                bail!(
+                    "several branches fit; name one, as in {{\"{}\": ...}}",
+                    branch_name(branch(index))
+                )
+            }
+            (None, Some((index, inner))) => attempt(index, inner),
+            (None, None) => bail!("no branch fits: {:.500}", errors.join("; or ")),
+        }
+    }
+}
+
+/// The bytes of a string with one character for each, or of a decimal in at least `size` bytes.
+fn content(schema: &Schema, value: &Value, place: Place, size: usize) -> Result<Vec<u8>> {
+    match schema {
+        Schema::Decimal(decimal) if !place.is_default => unscaled(decimal, value, size),
+        _ => {
+            let bytes = value
+                .as_str()
+                .and_then(|it| it.chars().map(|it| u8::try_from(it).ok()).collect());
+            bytes.context("expected bytes, as a string of the characters \\u0000 to \\u00ff")
+        }
+    }
+}
+
+fn unscaled(decimal: &DecimalSchema, value: &Value, size: usize) -> Result<Vec<u8>> {
+    let DecimalSchema {
+        precision, scale, ..
+    } = *decimal;
+    let text = value
+        .as_str()
+        .map_or_else(|| value.to_string(), str::to_owned);
+    ensure!(
+        text.len().max(scale).max(size) <= DECIMAL_DIGITS_MAX,
+        "the decimal is too long"
+    );
+    let number: BigDecimal = text
+        .parse()
+        .ok()
+        .context("expected a decimal, such as \"12.34\"")?;
+    let number = number.normalized();
+    ensure!(
+        !value.is_f64() || number.digits() <= EXACT_DIGITS_MAX,
+        "put so long a decimal in quotes"
+    );
+    let places = number.fractional_digit_count();
+    let is_near = places.unsigned_abs() <= DECIMAL_DIGITS_MAX as u64 && places <= scale as i64;
+    let scaled = is_near.then(|| number.with_scale(scale as i64));
+    let scaled = scaled.filter(|it| it.digits() <= precision.get() as u64);
+    let scaled = scaled.with_context(|| {
+        format!("expected at most {precision} digits, {scale} of them after the point")
+    })?;
+    let digits = scaled.into_bigint_and_scale().0.to_signed_bytes_be();
+    let sign = if digits[0] < 0x80 { 0 } else { 0xff };
+    Ok([vec![sign; size.saturating_sub(digits.len())], digits].concat())
+}
