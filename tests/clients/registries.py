@@ -35,6 +35,7 @@ class Api:
 
     def exchange(self, method: str, path: str, body: Any = None) -> tuple[int, bytes]:
         address = urllib.parse.urlsplit(self.url).netloc
+        connection: http.client.HTTPConnection
         if self.tls:
             connection = http.client.HTTPSConnection(address, timeout=SECONDS_MAX, context=self.tls)
         else:
@@ -85,7 +86,9 @@ class Instance(Api):
     def __init__(self, bootstrap: str, log: Path, *flags: object) -> None:
         self.command = [millrace_command.program(), "registry", "serve", "--bootstrap", bootstrap, *flags]
         self.process = Server([*self.command, "--listen", "127.0.0.1:0"], log)
-        started = wait_until(lambda: re.search(r"registry started.*(127\.0\.0\.1:\d+)", log.read_text()), "the registry's port", every=0.005)
+        started = wait_until(
+            lambda: re.search(r"registry started.*(127\.0\.0\.1:\d+)", log.read_text()), "the registry's port", every=0.005
+        )
         self.address = started[1]
         super().__init__(f"http://{self.address}")
 

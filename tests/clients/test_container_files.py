@@ -321,7 +321,8 @@ def test_the_defaults_of_the_chart_open_nothing_without_credentials(engine, tmp_
         it["metadata"]["name"]: {key: base64.b64decode(data).decode() for key, data in it["data"].items()}
         for it in chart.secrets(tmp_path / "cluster")
     }
-    objects = chart.render("brokers: {replicas: 2, config: {shards: 1}}\ncontrollers: {replicas: 1}\nregistry: {enabled: true}", security="")
+    values = "brokers: {replicas: 2, config: {shards: 1}}\ncontrollers: {replicas: 1}\nregistry: {enabled: true}"
+    objects = chart.render(values, security="")
     broker, other = install(engine, objects, secrets)
     engine.add_names(other.host, ["millrace"])
     registry = Pod(engine, objects["Deployment", "millrace-registry"], 1, secrets)

@@ -122,7 +122,8 @@ def deployment(tmp_path, request):
 
 
 def check_installed_files(host):
-    assert host.run("systemd-analyze verify millrace-broker.service millrace-controller.service millrace-registry.service run-millrace.mount 2>&1") == ""
+    units = "millrace-broker.service millrace-controller.service millrace-registry.service run-millrace.mount"
+    assert host.run(f"systemd-analyze verify {units} 2>&1") == ""
     host.run("! systemctl is-active millrace-broker millrace-controller")
     for name in ("millrace", "millrace-broker", "millrace-controller", "millrace-bench"):
         host.run(f"test -s /usr/share/man/man1/{name}.1.gz")

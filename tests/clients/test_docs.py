@@ -9,7 +9,8 @@ from cluster import ROOT
 
 README = ROOT / "README.md"
 README_WORDS_MAX = 700
-MANUAL_PAGES_MAX = 26
+# A new product gets one page, as the schema registry did.
+MANUAL_PAGES_MAX = 27
 MANUAL_WORDS_MAX = 34_000
 GENERATED = {ROOT / f"docs/reference/{name}.md" for name in ("cli", "configuration", "kafka-apis", "metrics")}
 # Recordings of releases cannot change, and test_suite.py makes up pages.

@@ -34,43 +34,49 @@ def test_a_schema_has_one_id_in_every_spelling_and_subject(api, topic):
     assert api.get(f"/subjects?subjectPrefix={topic}") == [topic, f"{topic}-other"]
 
 
-@pytest.mark.parametrize(("method", "path", "body", "code"), [
-    ("GET", "/subjects/absent/versions", None, 40401),
-    ("GET", "/subjects/known/versions/9", None, 40402),
-    ("GET", "/subjects/known/versions/0", None, 42202),
-    ("GET", "/schemas/ids/999999", None, 40403),
-    ("GET", "/config/known", None, 40408),
-    ("GET", "/mode/known", None, 40409),
-    ("POST", "/subjects/known", definition('"int"'), 40403),
-    ("POST", "/subjects/known/versions", definition("{"), 42201),
-    ("POST", "/subjects/known/versions", definition("{}", "XML"), 42201),
-    ("POST", "/subjects/known/versions", definition(record("Known", NOTE | {"type": "text"})), 42201),
-    ("POST", "/subjects/known/versions", definition('"int"', id=77), 42205),
-    ("POST", "/subjects/known/versions", definition('"int"', ruleSet={"domainRules": [{"name": "rule"}]}), 42210),
-    ("POST", "/subjects/known/versions", b"[", 400),
-    ("POST", "/subjects/:.other:known/versions", definition('"int"'), 42208),
-    ("GET", "/exporters", None, 42205),
-    ("PUT", "/config", {"compatibility": "SIDEWAYS"}, 42203),
-    ("PUT", "/mode", {"mode": "CLOSED"}, 42204),
-    ("PUT", "/mode/known", {"mode": "IMPORT"}, 42205),
-    ("DELETE", "/subjects/known?permanent=true", None, 40405),
-    ("DELETE", "/subjects/known/versions/1?permanent=true", None, 40407),
-])
+@pytest.mark.parametrize(
+    ("method", "path", "body", "code"),
+    [
+        ("GET", "/subjects/absent/versions", None, 40401),
+        ("GET", "/subjects/known/versions/9", None, 40402),
+        ("GET", "/subjects/known/versions/0", None, 42202),
+        ("GET", "/schemas/ids/999999", None, 40403),
+        ("GET", "/config/known", None, 40408),
+        ("GET", "/mode/known", None, 40409),
+        ("POST", "/subjects/known", definition('"int"'), 40403),
+        ("POST", "/subjects/known/versions", definition("{"), 42201),
+        ("POST", "/subjects/known/versions", definition("{}", "XML"), 42201),
+        ("POST", "/subjects/known/versions", definition(record("Known", NOTE | {"type": "text"})), 42201),
+        ("POST", "/subjects/known/versions", definition('"int"', id=77), 42205),
+        ("POST", "/subjects/known/versions", definition('"int"', ruleSet={"domainRules": [{"name": "rule"}]}), 42210),
+        ("POST", "/subjects/known/versions", b"[", 400),
+        ("POST", "/subjects/:.other:known/versions", definition('"int"'), 42208),
+        ("GET", "/exporters", None, 42205),
+        ("PUT", "/config", {"compatibility": "SIDEWAYS"}, 42203),
+        ("PUT", "/mode", {"mode": "CLOSED"}, 42204),
+        ("PUT", "/mode/known", {"mode": "IMPORT"}, 42205),
+        ("DELETE", "/subjects/known?permanent=true", None, 40405),
+        ("DELETE", "/subjects/known/versions/1?permanent=true", None, 40407),
+    ],
+)
 def test_error_codes(api, method, path, body, code):
     api.register("known", record("Known"))
     refusal = api.refusal(method, path, body)
     assert (refusal.code, refusal.status) == (code, int(str(code)[:3])), refusal.message
 
 
-@pytest.mark.parametrize(("level", "accepted"), [
-    ("NONE", "required removed retyped"),
-    ("BACKWARD", "removed retyped"),
-    ("BACKWARD_TRANSITIVE", "removed"),
-    ("FORWARD", "required retyped"),
-    ("FORWARD_TRANSITIVE", "required"),
-    ("FULL", "retyped"),
-    ("FULL_TRANSITIVE", ""),
-])
+@pytest.mark.parametrize(
+    ("level", "accepted"),
+    [
+        ("NONE", "required removed retyped"),
+        ("BACKWARD", "removed retyped"),
+        ("BACKWARD_TRANSITIVE", "removed"),
+        ("FORWARD", "required retyped"),
+        ("FORWARD_TRANSITIVE", "required"),
+        ("FULL", "retyped"),
+        ("FULL_TRANSITIVE", ""),
+    ],
+)
 def test_each_level_compares_its_versions_in_its_directions(api, topic, level, accepted):
     api.register(topic, record("Order", OPTIONAL_NOTE))
     api.register(topic, record("Order"))
@@ -84,12 +90,20 @@ def test_each_level_compares_its_versions_in_its_directions(api, topic, level, a
     assert [name for name, schema in candidates.items() if api.call("POST", path, definition(schema))["is_compatible"]] == accepted.split()
 
 
-@pytest.mark.parametrize(("kind", "old", "new", "named"), [
-    ("AVRO", record(), record("Order", NOTE), "Order.note READER_FIELD_MISSING_DEFAULT_VALUE"),
-    ("PROTOBUF", 'syntax="proto3"; message A { int32 n = 1; }', 'syntax="proto3"; message A { string n = 1; }', "A.n FIELD_SCALAR_KIND_CHANGED"),
-    ("JSON", {"type": "object"}, {"type": "object", "required": ["note"]}, "#/properties/note REQUIRED_PROPERTY_ADDED"),
-    ("JSON", {"properties": {"n": {"maximum": 9}}}, {"properties": {"n": {"maximum": 5}}}, "#/properties/n `maximum` NARROWED"),
-])
+@pytest.mark.parametrize(
+    ("kind", "old", "new", "named"),
+    [
+        ("AVRO", record(), record("Order", NOTE), "Order.note READER_FIELD_MISSING_DEFAULT_VALUE"),
+        (
+            "PROTOBUF",
+            'syntax="proto3"; message A { int32 n = 1; }',
+            'syntax="proto3"; message A { string n = 1; }',
+            "A.n FIELD_SCALAR_KIND_CHANGED",
+        ),
+        ("JSON", {"type": "object"}, {"type": "object", "required": ["note"]}, "#/properties/note REQUIRED_PROPERTY_ADDED"),
+        ("JSON", {"properties": {"n": {"maximum": 9}}}, {"properties": {"n": {"maximum": 5}}}, "#/properties/n `maximum` NARROWED"),
+    ],
+)
 def test_a_refusal_names_the_field_and_the_rule(api, topic, kind, old, new, named):
     api.register(topic, old, kind)
     refusal = api.refusal("POST", f"/subjects/{topic}/versions", definition(new, kind))
@@ -133,14 +147,18 @@ def nested(depth, wrap, innermost):
     return innermost
 
 
-@pytest.mark.parametrize(("body", "reason"), [
-    (definition(record() | {"doc": "x" * 2**20}), "larger than 1 MiB"),
-    (definition(nested(110, '{"type":"array","items":@}', '"int"')), "nested"),
-    (definition("[" * 500_000, "JSON"), "nested"),
-    (definition(nested(5_000, "message A { @ }", ""), "PROTOBUF"), "nested"),
-    (definition('"int"', references=[{"name": "a", "subject": "a", "version": 1}] * 257), "256 references"),
-    (definition('syntax="proto3"; import "/etc/hostname";', "PROTOBUF"), "Invalid schema"),
-], ids=range(6))
+@pytest.mark.parametrize(
+    ("body", "reason"),
+    [
+        (definition(record() | {"doc": "x" * 2**20}), "larger than 1 MiB"),
+        (definition(nested(110, '{"type":"array","items":@}', '"int"')), "nested"),
+        (definition("[" * 500_000, "JSON"), "nested"),
+        (definition(nested(5_000, "message A { @ }", ""), "PROTOBUF"), "nested"),
+        (definition('"int"', references=[{"name": "a", "subject": "a", "version": 1}] * 257), "256 references"),
+        (definition('syntax="proto3"; import "/etc/hostname";', "PROTOBUF"), "Invalid schema"),
+    ],
+    ids=range(6),
+)
 def test_a_schema_past_a_limit_is_refused(api, topic, body, reason):
     refusal = api.refusal("POST", f"/subjects/{topic}/versions", body)
     assert refusal.status == 422
@@ -149,7 +167,10 @@ def test_a_schema_past_a_limit_is_refused(api, topic, body, reason):
 
 def test_a_comparison_that_would_take_exponential_time_is_refused(api, topic):
     def chain(innermost):
-        links = {f"d{n + 1}": {"oneOf": [{"$ref": f"#/$defs/d{n}"}, {"type": "object", "properties": {f"p{n}": {"$ref": f"#/$defs/d{n}"}}}]} for n in range(30)}
+        links = {
+            f"d{n + 1}": {"oneOf": [{"$ref": f"#/$defs/d{n}"}, {"type": "object", "properties": {f"p{n}": {"$ref": f"#/$defs/d{n}"}}}]}
+            for n in range(30)
+        }
         return {"$defs": {"d0": {"type": innermost}, **links}, "$ref": "#/$defs/d30"}
 
     api.register(topic, chain("string"), "JSON")

@@ -53,7 +53,9 @@ def json_codecs(client, topic):
     fields = [{}, {"note": {"type": "string"}}, {"note": {"type": "integer"}}]
     common = {"id": {"type": "integer"}, "item": {"$ref": "item.json"}}
     texts = [json.dumps({"title": "Cart", "properties": common | more, "additionalProperties": False}) for more in fields]
-    return [(JSONSerializer(Schema(text, "JSON", references), client), dict) for text in texts], JSONDeserializer(None, schema_registry_client=client)
+    return [(JSONSerializer(Schema(text, "JSON", references), client), dict) for text in texts], JSONDeserializer(
+        None, schema_registry_client=client
+    )
 
 
 def protobuf_codecs(client, _):
@@ -61,9 +63,10 @@ def protobuf_codecs(client, _):
         pool = descriptor_pool.DescriptorPool()
         number = 'field {name: "id" number: 1 type: TYPE_INT32 label: LABEL_OPTIONAL}'
         item = 'field {name: "item" number: 2 type: TYPE_MESSAGE type_name: ".shop.Item" label: LABEL_OPTIONAL}'
+        messages = f'message_type {{name: "Unused"}} message_type {{name: "Cart" {number} {item} {more}}}'
         for text in (
             f'name: "shop/item.proto" message_type {{name: "Item" {number}}}',
-            f'name: "shop/cart.proto" dependency: "shop/item.proto" message_type {{name: "Unused"}} message_type {{name: "Cart" {number} {item} {more}}}',
+            f'name: "shop/cart.proto" dependency: "shop/item.proto" {messages}',
         ):
             pool.Add(text_format.Parse(f'syntax: "proto3" package: "shop" {text}', descriptor_pb2.FileDescriptorProto()))
         return message_factory.GetMessageClass(pool.FindMessageTypeByName("shop.Cart"))

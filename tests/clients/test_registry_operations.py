@@ -126,6 +126,43 @@ def test_dev_restarts_with_the_same_registry_after_its_servers_were_killed(monke
         assert api.get("/subjects") == ["orders-value"]
 
 
+def test_a_mirrored_registry_keeps_its_ids(dev):
+    source, standby = dev(), dev()
+    ids = [Api(source["registry"]).register(name, record(name)) for name in ("A", "B")]
+    api, profile = Api(standby["registry"]), ["--profile", standby["profile"]]
+    millrace_command.output("mirror", "create", "main", "--source", source["bootstrap"], *profile)
+    wait_until(lambda: [it["id"] for it in api.get("/schemas")] == ids, "the mirrored schemas")
+    assert api.refusal("POST", "/subjects/C/versions", definition(record("C"))).code == 50001
+    millrace_command.output("mirror", "promote", "main", "--yes", *profile)
+    assert api.register("C", record("C")) == ids[-1] + 1
+
+
+def test_a_deleted_topic_is_not_replaced_and_can_be_undeleted(tmp_path):
+    with running_cluster(controllers=1) as cluster, serving(cluster.bootstrap, tmp_path / "log") as api:
+        first = api.register("A", record("A"))
+        flags = ["_schemas", "--bootstrap", cluster.bootstrap]
+        millrace_command.output("topic", "alter", "--set", "deletion.protection=false", *flags)
+        millrace_command.output("topic", "delete", *flags)
+        wait_until(lambda: b"millrace_registry_topic_readable 0" in api.exchange("GET", "/metrics")[1], "the registry to notice")
+        assert api.get(f"/schemas/ids/{first}")
+        millrace_command.output("topic", "undelete", *flags)
+        assert api.register("B", record("B")) == first + 1
+
+
+def test_a_registry_needs_only_the_permissions_of_the_manual_and_exposes_no_password(dev, tmp_path):
+    cluster = dev("--secure", "--no-registry")
+    security, profile = cluster["security"], ["--profile", cluster["profile"]]
+    millrace_command.output("user", "create", "registry", "--password-file", security["password_file"], *profile)
+    allow = ["acl", "create", "--allow-principal", "User:registry", *profile]
+    millrace_command.output(*allow, "--operation", "create,read,write,describe_configs", "--topic", "_schemas")
+    millrace_command.output(*allow, "--operation", "write", "--transactional-id", "_schemas")
+    (properties := tmp_path / "properties").write_text(Path(security["java_properties"]).read_text().replace('"admin"', '"registry"'))
+    with serving(cluster["bootstrap"], tmp_path / "log", "--command-config", properties) as instance:
+        admin = Api(instance.url, "admin:" + Path(security["password_file"]).read_text().strip())
+        assert admin.register("orders-value", record()) == 1
+    assert "add --cert" in millrace_command.error("registry", "serve", "--command-config", properties, "--listen", "0.0.0.0:0")
+
+
 def test_a_subject_has_the_permissions_of_its_topic(dev, tmp_path):
     cluster = dev("--secure")
     url, ca, profile = cluster["registry"], cluster["security"]["ca_file"], ["--profile", cluster["profile"]]

@@ -16,7 +16,8 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 import java_clients
 import record_karapace
 import schema_pairs
-from registries import serving
+from libraries import Confluent, Record, create_topic
+from registries import definition, serving
 
 VALUES = 10
 ONLY_KARAPACE_ACCEPTS = {
@@ -27,6 +28,15 @@ ONLY_KARAPACE_ACCEPTS = {
 
 @pytest.fixture(scope="module")
 def api(cluster):
+    """It begins with all schemas, because a transaction for each would take a minute."""
+    records = []
+    for kind, generator in schema_pairs.FORMATS.items():
+        for pair in generator().pairs():
+            key = {"subject": schema_pairs.subject_of(pair.old), "version": 1}
+            value = key | definition(pair.old, kind, id=len(records) + 1)
+            records.append(Record(json.dumps(value).encode(), json.dumps(key | {"keytype": "SCHEMA"}).encode()))
+    create_topic(cluster.bootstrap, "_schemas", cleanup_policy="compact")
+    Confluent().produce(cluster.bootstrap, "_schemas", records)
     with serving(cluster.bootstrap, cluster.logs / "registry.log") as instance:
         yield instance
 
@@ -91,15 +101,19 @@ def exchange_protobuf(api, pair):
             known = read.DESCRIPTOR.fields_by_number
             # A field with another wire type becomes an unknown one, and a oneof keeps only one field.
             assert not [field for field in UnknownFieldSet(read) if field.field_number in known], pair
-            assert {field.number for field, _ in written.ListFields() if field.number in known} == {field.number for field, _ in read.ListFields()}, pair
+            assert {field.number for field, _ in written.ListFields() if field.number in known} == {
+                field.number for field, _ in read.ListFields()
+            }, pair
 
 
 def message_classes(api, text):
-    schema_id = api.register(f"text-{hash(text)}", text, "PROTOBUF")
+    schema_id = api.register(schema_pairs.subject_of(text), text, "PROTOBUF")
     serialized = base64.b64decode(api.get(f"/schemas/ids/{schema_id}?format=serialized")["schema"])
     pool = descriptor_pool.DescriptorPool()
     pool.Add(file := descriptor_pb2.FileDescriptorProto.FromString(serialized))
-    return {name: message_factory.GetMessageClass(message) for name, message in pool.FindFileByName(file.name).message_types_by_name.items()}
+    return {
+        name: message_factory.GetMessageClass(message) for name, message in pool.FindFileByName(file.name).message_types_by_name.items()
+    }
 
 
 def fill(message):
@@ -134,7 +148,11 @@ def json_value(schema, others):
     if "enum" in schema:
         return random.choice(schema["enum"])
     if schema["type"] == "object":
-        members = {name: json_value(inner, others) for name, inner in schema["properties"].items() if name in schema["required"] or random.random() < 0.7}
+        members = {
+            name: json_value(inner, others)
+            for name, inner in schema["properties"].items()
+            if name in schema["required"] or random.random() < 0.7
+        }
         extra = [name for name in [*others, "unknown"] if name not in schema["properties"] and schema["additionalProperties"]]
         return members | {name: random.choice([None, 1, "text", []]) for name in extra}
     if schema["type"] == "array":
@@ -142,4 +160,6 @@ def json_value(schema, others):
     low, high = schema.get("minimum", -100), schema.get("maximum", 100)
     letter = "a" if "pattern" in schema else "b"
     texts = [letter * schema.get("minLength", 0), letter * schema.get("maxLength", 20)]
-    return random.choice({"null": [None], "boolean": [True], "integer": [low, high], "number": [low, low + 0.5, high], "string": texts}[schema["type"]])
+    return random.choice(
+        {"null": [None], "boolean": [True], "integer": [low, high], "number": [low, low + 0.5, high], "string": texts}[schema["type"]]
+    )

@@ -74,7 +74,9 @@ class Registry(Suite):
         environment = os.environ | {f"KARAPACE_{key}".upper(): str(value) for key, value in settings.items()}
         own = [Path(os.environ["MILLRACE_BIN"], "millrace"), "registry", "serve", "-b", broker.bootstrap, f"--listen=127.0.0.1:{port}"]
         with host.on_cores(self.server_cores):
-            process = Process(own if name == "millrace" else self.options.karapace, self.options.out / f"registry-{name}.log", env=environment)
+            process = Process(
+                own if name == "millrace" else self.options.karapace, self.options.out / f"registry-{name}.log", env=environment
+            )
         with process:
             yield process
 

@@ -59,10 +59,12 @@ pub fn run_if_helper() -> Option<ExitCode> {
 }
 
 fn compare() -> Result<()> {
-    // The allocator has reserved address space already, so only the growth can be limited.
-    let pages = std::fs::read_to_string("/proc/self/statm")?;
-    let pages: u64 = pages.split(' ').next().unwrap_or_default().parse()?;
-    let address_space = pages * rustix::param::page_size() as u64 + HEAP_BYTES_MAX;
+    // The stack and the allocator have reserved address space already.
+    let status = std::fs::read_to_string("/proc/self/status")?;
+    let size = status
+        .lines()
+        .find_map(|it| it.strip_prefix("VmSize:")?.strip_suffix("kB"));
+    let address_space = size.unwrap_or_default().trim().parse::<u64>()? * 1024 + HEAP_BYTES_MAX;
     let limits = [
         (Resource::Cpu, CPU_SECONDS_MAX),
         (Resource::As, address_space),
