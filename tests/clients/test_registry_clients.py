@@ -1,10 +1,13 @@
 """Unmodified clients and the `millrace` command with the registry, and the brokers' validation of ids."""
 
+import io
 import json
+import random
 import struct
 import subprocess
 import sys
 
+import fastavro
 import pytest
 from confluent_kafka import KafkaError, Producer
 from confluent_kafka.schema_registry import Schema, SchemaReference, SchemaRegistryClient, SchemaRegistryError
@@ -12,10 +15,12 @@ from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerialize
 from confluent_kafka.schema_registry.json_schema import JSONDeserializer, JSONSerializer
 from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, ProtobufSerializer
 from confluent_kafka.serialization import SerializationContext
+from fastavro.utils import generate_many
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, text_format
 
 import millrace_command
 import prerequisites
+import schema_pairs
 from cluster import ROOT, running_cluster
 from libraries import Confluent, Record, create_topic
 from registries import record, serving
@@ -147,6 +152,24 @@ def test_decoded_records_can_be_produced_again_and_others_are_kept(cluster, api,
     assert stored[4:] == stored[:2]
 
 
+def test_random_avro_data_survives_decoding_and_encoding(cluster, api, flags, topic):
+    random.seed(1)
+    generator = schema_pairs.Avro()
+    schema = record("Wide", *({"name": f"part{number}", "type": generator.schema()} for number in range(60)))
+    prefix = struct.pack(">bi", 0, api.register(f"{topic}-value", schema))
+    written = []
+    for value in generate_many(schema, 10):
+        fastavro.schemaless_writer(data := io.BytesIO(), schema, value)
+        written.append(Record(prefix + data.getvalue()))
+    create_topic(cluster.bootstrap, topic)
+    Confluent().produce(cluster.bootstrap, topic, written)
+    printed = millrace_command.output("topic", "consume", topic, "--decode", "-e", *flags)
+    millrace_command.output("topic", "produce", topic, "--schema", *flags, stdin=printed)
+    stored = Confluent().fetch(cluster.bootstrap, topic, 20)
+    values = [fastavro.schemaless_reader(io.BytesIO(it.value[len(prefix) :]), schema) for it in stored]
+    assert values[10:] == values[:10]
+
+
 def test_an_import_keeps_ids_deletions_and_levels(api, topic, tmp_path):
     with running_cluster(controllers=1) as other, serving(other.bootstrap, tmp_path / "log") as target:
         api.register(topic, record("Item"))
@@ -184,5 +207,7 @@ def test_a_broker_refuses_an_id_of_another_subject(cluster, api, topic):
     assert "schema id" in millrace_command.error("topic", "produce", topic, "-b", cluster.bootstrap, stdin=b"text")
     assert api.register(f"{topic}-value", record("Own")) == foreign + 1
     assert produce(with_id(foreign + 1), b"any key") is None
+    cluster.restart("broker")
+    assert produce(with_id(foreign)) == KafkaError.INVALID_RECORD
     assert produce(None, b"tombstone") is None
     assert [it.key for it in Confluent().fetch(cluster.bootstrap, topic, 2)] == [b"any key", b"tombstone"]
