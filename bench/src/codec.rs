@@ -99,7 +99,7 @@ mod tests {
         for codec in &CODECS[1..] {
             let bytes = builder(1).build_compressed((*codec).into(), b"\x82SNAPPY and no more");
             let batch = Batch::first(&Records::from_slice(&bytes)).unwrap();
-            assert!(records(&batch).is_err(), "{codec:?}");
+            assert!(decompress(&batch).is_err(), "{codec:?}");
         }
     }
 }

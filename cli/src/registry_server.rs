@@ -119,7 +119,7 @@ impl Serve {
         if cluster.tls_config().is_some() {
             ensure!(
                 cluster.has_login(),
-                "without SASL in --command-config, whoever can connect could change the schemas; \
+                "without SASL in --command-config, any client could change the schemas; \
                  add a SCRAM login, or --insecure"
             );
             ensure!(

@@ -107,7 +107,6 @@ mod tests {
 
     use super::super::batch::RecordFormat;
     use super::*;
-    use crate::codec;
     use crate::filler::Filler;
 
     const VERSION: i16 = 13;

@@ -28,6 +28,7 @@ const EXACT_DIGITS_MAX: u64 = 15;
 enum Shape {
     Object,
     Text,
+    Fraction,
     Other,
 }
 
@@ -37,6 +38,7 @@ fn shape(schema: &Schema) -> Shape {
         Encoded::Enum(_) | Encoded::Fixed(_) | Encoded::Primitive("bytes" | "string") => {
             Shape::Text
         }
+        Encoded::Primitive("float" | "double") => Shape::Fraction,
         Encoded::Primitive(_) | Encoded::Array(_) | Encoded::Union(_) => Shape::Other,
     }
 }
@@ -56,7 +58,7 @@ fn needs_name(branch: &Schema, branches: &[Schema], names: &ResolvedSchema<'_>) 
     let own = shape(branch);
     let alike = branches.iter().filter(|it| shape(follow(it, names)) == own);
     own != Shape::Other
-        && !matches!(encoded(branch), Encoded::Primitive("string"))
+        && !matches!(encoded(branch), Encoded::Primitive("string" | "double"))
         && alike.count() > 1
 }
 
