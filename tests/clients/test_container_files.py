@@ -43,7 +43,7 @@ class Engine:
 
     def __init__(self, stack, directory):
         self.stack, self.directory = stack, directory
-        self.network = stack.enter_context(hosts.Network(f"host{number}" for number in range(9)))
+        self.network = stack.enter_context(hosts.Network(f"host{number}" for number in range(10)))
         self.free_hosts, self.host_by_name = iter(self.network.hosts), {}
         self.hosts_file = directory / "hosts"
         self.hosts_file.write_text("127.0.0.1 localhost\n")

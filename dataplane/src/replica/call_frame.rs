@@ -185,7 +185,11 @@ mod tests {
             is_prefix: true,
         };
         let response = BrokerResponse::SchemaIds(vec![1, 258]);
-        assert_eq!([checked_hex(request), checked_hex(response)], ["", ""]);
+        let golden = [
+            "000000230000000000000009b20107070707070707070707070707070707612d76616c7565ff01",
+            "0000001a0000000000000009b1010100000002010000f8ffffff02000000",
+        ];
+        assert_eq!([checked_hex(request), checked_hex(response)], golden);
     }
 
     #[test]

@@ -39,6 +39,7 @@ pub mod report;
 pub(crate) mod retained_replicas;
 pub(crate) mod retention;
 pub(crate) mod rewinds;
+mod schema_cache;
 pub(crate) mod schema_ids;
 mod schema_index;
 pub mod serve;
@@ -170,7 +171,6 @@ pub struct Shard<I: Io> {
     pub(crate) rewinds: PartitionTasks,
     missed_markers: PartitionTasks,
     missed_marker_log: LogLimit,
-    schema_ids: schema_ids::SchemaIds,
 }
 
 impl<I: Io> Deref for Shard<I> {
@@ -217,6 +217,8 @@ impl<I: Io> Shard<I> {
         });
         let services = Rc::new(Services {
             owner_reports: Default::default(),
+            schema_cache: Default::default(),
+            schema_index: Default::default(),
             broker: parts.broker,
             lease: partitions.lease.clone(),
             io: parts.io.clone(),
@@ -281,7 +283,6 @@ impl<I: Io> Shard<I> {
             rewinds: PartitionTasks::default(),
             missed_markers: PartitionTasks::default(),
             missed_marker_log: LogLimit::default(),
-            schema_ids: Default::default(),
         })
     }
 

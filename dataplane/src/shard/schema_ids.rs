@@ -5,40 +5,19 @@
 
 use super::Shard;
 use super::internal_client;
-use super::schema_index::SchemaIndex;
+use super::schema_cache::Subjects;
 use crate::connection::frame_memory::SharedRecords;
-use crate::io::{Instant, Io};
+use crate::io::Io;
 use crate::messages::broker::{BrokerRequest, BrokerResponse};
 use crate::partition::admission::bad_records::AllowedIds;
 use crate::partition::admission::slow_steps::{Prepared, SchemaCheck, SlowStep};
 use crate::task::select;
 use config_tables::schema_validation::Strategy;
 use control_api::ids::TopicId;
-use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use wire::ErrorCode;
 
-/// An id that was deleted for good stays valid this long.
-const REFRESH_MS: u64 = 60_000;
 const LOOKUP_MS_MAX: u64 = 5_000;
-const REMEMBERED_SUBJECTS_MAX: usize = 16_384;
-
-/// A subject, or all that begin with a text.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Subjects {
-    name: String,
-    is_prefix: bool,
-}
-
-/// The time at which to ask again, and the sorted ids.
-type KnownIds = (Instant, Rc<[i32]>);
-
-#[derive(Default)]
-pub(crate) struct SchemaIds {
-    known: RefCell<BTreeMap<Subjects, KnownIds>>,
-    index: SchemaIndex,
-}
 
 /// Runs any step, and gives a check of schema ids what it needs.
 pub(crate) async fn run_step<I: Io>(
@@ -105,32 +84,25 @@ async fn ids_of<I: Io>(
     subjects: Subjects,
     must_ask: bool,
 ) -> Result<Rc<[i32]>, ErrorCode> {
-    let cache = &shard.schema_ids.known;
     let now = shard.io.now();
-    if !must_ask && let Some((due, ids)) = cache.borrow_mut().get_mut(&subjects) {
-        if now < *due {
-            return Ok(ids.clone());
-        }
-        // Meanwhile other batches use these, also if the leader is unavailable.
-        *due = now.after_ms(REFRESH_MS);
+    let known = shard.schema_cache.get(&subjects, now).filter(|_| !must_ask);
+    if let Some((ids, false)) = known {
+        return Ok(ids);
     }
     let asking = select::until(
         &shard.io,
         now.after_ms(LOOKUP_MS_MAX),
         ask(shard, &subjects),
     );
-    let found = asking.await.unwrap_or(Err(ErrorCode::RequestTimedOut));
-    let mut cache = cache.borrow_mut();
-    let ids: Rc<[i32]> = match (found, cache.get(&subjects)) {
-        (Ok(ids), _) => ids.into(),
-        (Err(_), Some((_, ids))) if !must_ask => return Ok(ids.clone()),
-        (Err(error), _) => return Err(error),
-    };
-    if cache.len() >= REMEMBERED_SUBJECTS_MAX {
-        cache.clear();
+    match asking.await.unwrap_or(Err(ErrorCode::RequestTimedOut)) {
+        Ok(ids) => {
+            let ids = Rc::<[i32]>::from(ids);
+            shard.schema_cache.insert(subjects, ids.clone(), now);
+            Ok(ids)
+        }
+        // Known ids stay valid while the leader is unavailable.
+        Err(error) => known.map(|it| it.0).ok_or(error),
     }
-    cache.insert(subjects, (now.after_ms(REFRESH_MS), ids.clone()));
-    Ok(ids)
 }
 
 async fn ask<I: Io>(shard: &Shard<I>, subjects: &Subjects) -> Result<Vec<i32>, ErrorCode> {
@@ -166,7 +138,7 @@ pub(crate) async fn list_here<I: Io>(
     is_prefix: bool,
 ) -> Result<Vec<i32>, ErrorCode> {
     let owner = internal_client::owner_of(shard, internal_client::key_of((topic, 0)))?;
-    (shard.schema_ids.index)
+    (shard.schema_index)
         .ids((&shard.peers, owner), topic, name, is_prefix)
         .await
 }

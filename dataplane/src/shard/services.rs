@@ -10,6 +10,8 @@ use crate::shard::metadata_view::MetadataView;
 use crate::shard::owner_reports::OwnerReports;
 use crate::shard::peers::Peers;
 use crate::shard::ready::Readiness;
+use crate::shard::schema_cache::SchemaCache;
+use crate::shard::schema_index::SchemaIndex;
 use crate::shard::transaction_router::TransactionRouter;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
@@ -27,6 +29,8 @@ pub struct Services<I: Io> {
     pub(crate) peers: Rc<Peers<I>>,
     pub(crate) transaction_router: Rc<TransactionRouter<I>>,
     pub(super) owner_reports: Rc<OwnerReports>,
+    pub(super) schema_cache: SchemaCache,
+    pub(super) schema_index: SchemaIndex,
     pub(crate) readiness: Readiness<I>,
     pub security: Arc<Security>,
     /// Authenticates replication streams.

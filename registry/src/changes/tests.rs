@@ -1,3 +1,5 @@
+//! The records that requests add, and the state that is left of them after compaction.
+
 use super::*;
 use crate::schema::SchemaType;
 use std::collections::BTreeMap;

@@ -1,3 +1,5 @@
+//! Parses schemas of each format, and converts their data.
+
 use super::*;
 use serde_json::json;
 

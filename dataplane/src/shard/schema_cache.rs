@@ -1,0 +1,47 @@
+//! The schema ids that a shard has been told about, by subject.
+
+use crate::io::Instant;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+/// An id that was deleted for good stays valid this long.
+const REFRESH_MS: u64 = 60_000;
+const SUBJECTS_MAX: usize = 16_384;
+
+/// A subject, or all that begin with a text.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Subjects {
+    pub(super) name: String,
+    pub(super) is_prefix: bool,
+}
+
+struct Entry {
+    refresh_at: Instant,
+    ids: Rc<[i32]>,
+}
+
+#[derive(Default)]
+pub(super) struct SchemaCache(RefCell<BTreeMap<Subjects, Entry>>);
+
+impl SchemaCache {
+    /// The sorted ids, and whether the caller should refresh them. Meanwhile others use these.
+    pub(super) fn get(&self, subjects: &Subjects, now: Instant) -> Option<(Rc<[i32]>, bool)> {
+        let mut entries = self.0.borrow_mut();
+        let entry = entries.get_mut(subjects)?;
+        let is_due = now >= entry.refresh_at;
+        if is_due {
+            entry.refresh_at = now.after_ms(REFRESH_MS);
+        }
+        Some((entry.ids.clone(), is_due))
+    }
+
+    pub(super) fn insert(&self, subjects: Subjects, ids: Rc<[i32]>, now: Instant) {
+        let mut entries = self.0.borrow_mut();
+        if entries.len() >= SUBJECTS_MAX {
+            entries.clear();
+        }
+        let refresh_at = now.after_ms(REFRESH_MS);
+        entries.insert(subjects, Entry { refresh_at, ids });
+    }
+}
