@@ -11,13 +11,14 @@ from cluster import running_cluster, wait_until
 from millrace_command import output, result, run
 
 SESSION_MS = 1_000
-# They print a screen and a shell script.
-WITHOUT_JSON = {"top", "completions"}
+# They print a screen or a shell script, or are a server.
+WITHOUT_JSON = {"top", "completions", "registry serve"}
 # They only hold subcommands.
-NOUNS = {"topic", "group", "partition", "txn", "cluster", "quorum", "mirror", "quota", "user", "acl", "profile"}
+NOUNS = {"topic", "group", "partition", "txn", "cluster", "quorum", "mirror", "quota", "user", "acl", "profile", "schema", "registry"}
 IN_RELEASE_TEST = {it.partition(":")[0] for it in release_json.COMMANDS.strip().splitlines()} | {"brokers drain", "profile list"}
 # The tests of their features run these with --json.
 TESTED_ELSEWHERE = {"delete-backup", "topic restore", "setup", "convert", "acl suggest", "acl import"}
+TESTED_ELSEWHERE |= {f"schema {verb}" for verb in ("list", "get", "create", "check", "delete", "compatibility", "import")}
 
 ON_A_RUNNING_CLUSTER = """
 topic describe-storage: orders

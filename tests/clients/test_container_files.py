@@ -175,10 +175,10 @@ def test_the_compose_file_with_one_broker_under_the_seccomp_profile(engine, tmp_
     wait_until_healthy("registry")
 
     client = boxes["broker-1"]
-    client.output("millrace", "schema", "compatibility", "--set=FULL", "--registry=http://registry:8081")
     produce(client)
     assert consume(boxes["broker-3"]) == RECORDS
     assert_replicated(client, "broker-1:19092")
+    client.output("millrace", "schema", "compatibility", "--set=FULL", "--registry=http://registry:8081")
     published = dict(services[name]["ports"][0].rsplit(":", 1) for name in brokers)
     (port,) = set(published.values())
     assert {broker["name"] for broker in metadata(client, f"broker-1:{port}")["brokers"]} == set(published)

@@ -131,7 +131,7 @@ def test_a_broker_near_its_memory_limit_takes_fewer_connections_until_memory_is_
             clients[0].create_topic(topics[-1], 500)
         # The first pressure can end at once, when the broker returns the memory that it has freed.
         topics.append("filling-last")
-        clients[0].create_topic(topics[-1], 1000)
+        clients[0].create_topic(topics[-1], 2000)
         wait_until(lambda: cluster.metric("millrace_memory_pressure"), "the pressure to last", every=0.2)
         assert serves_another_connection(), "an operator can still connect"
         assert not all(serves_another_connection() for _ in range(200))

@@ -9,6 +9,7 @@ import time
 import pytest
 
 import java_clients
+import millrace_command
 from cluster import ROOT, running_cluster, wait_until
 from release_cluster import ReleaseCluster, current_programs, unpack
 from test_release_data import wait_healthy
@@ -181,10 +182,16 @@ def test_kafkas_formatter_reads_commits_and_tombstones(offsets):
 
     offsets.delete_offset("kept", "input", 1)
     offsets.delete_group("deleted")
+    # The deletion of a topic must reach the copy also if no group changes with it.
+    offsets.await_topic()
     offsets.client.admin.delete_topics(["deleted"])["deleted"].result()
     wait_until(lambda: not offsets.fetched().keys() & removed, "the offsets to be deleted")
     values = offsets.await_topic()
     assert [values[key] for key in removed] == [None] * len(removed)
+
+    millrace_command.output("topic", "undelete", "deleted", "--as", "returned", "--bootstrap", offsets.bootstrap)
+    wait_until(lambda: ("kept", "returned", 0) in offsets.fetched(), "the offset to return")
+    assert offsets.await_topic()["kept", "returned", 0]["data"]["offset"] == 5
 
 
 def test_unchanged_offsets_are_not_appended_again(offsets):

@@ -17,6 +17,7 @@ use crate::task::pace::Pace;
 use compression::Decoder;
 use config_tables::topic_config::BATCH_BYTES_MAX;
 use control_api::calls::{ExportOffsets, ListChangedOffsets};
+use control_api::ids::TopicId;
 use control_api::message::{CommittedOffset, ControlError};
 use siphasher::sip::SipHasher13;
 use std::collections::BTreeMap;
@@ -46,6 +47,8 @@ pub(super) struct Writer<'a, I: Io> {
     /// By key prefix.
     table: BTreeMap<Vec<u8>, GroupTable>,
     cursor: Option<u64>,
+    /// The name that the table has for each topic with offsets, or `None` if it was deleted.
+    topic_names: BTreeMap<TopicId, Option<String>>,
     batch: Option<BatchBuilder>,
     /// Whether the metadata is known to have every topic of the offsets at hand.
     is_metadata_current: bool,
@@ -66,6 +69,7 @@ impl<'a, I: Io> Writer<'a, I> {
             leader_epoch: partition.leader_epoch(),
             table: BTreeMap::new(),
             cursor: None,
+            topic_names: BTreeMap::new(),
             batch: None,
             is_metadata_current: false,
             pace: Pace::default(),
@@ -86,6 +90,10 @@ impl<'a, I: Io> Writer<'a, I> {
 
     /// Appends what has changed since the last call.
     pub(super) async fn catch_up(&mut self) -> Result<(), WriteError> {
+        if self.has_outdated_names() {
+            self.topic_names.clear();
+            self.cursor = None;
+        }
         let changed = self
             .shard
             .peers
@@ -107,6 +115,15 @@ impl<'a, I: Io> Writer<'a, I> {
         self.flush().await?;
         self.cursor = Some(changed.cursor);
         Ok(())
+    }
+
+    /// The controllers keep the offsets of a topic that can be undeleted, so they report no change
+    /// when it is deleted or comes back.
+    fn has_outdated_names(&self) -> bool {
+        self.shard.with_image(|image| {
+            let name = |topic| image.topics.get(topic).map(|it| &it.name);
+            (self.topic_names.iter()).any(|(topic, known)| name(topic) != known.as_ref())
+        })
     }
 
     /// Returns the offset after what it has read.
@@ -228,13 +245,14 @@ impl<'a, I: Io> Writer<'a, I> {
         offset: &CommittedOffset,
     ) -> Result<Option<Vec<u8>>, WriteError> {
         loop {
-            let suffix = self.shard.with_image(|image| {
-                Some(format::key_suffix(
-                    &image.topics.get(&offset.topic)?.name,
-                    offset.partition,
-                ))
-            });
-            if suffix.is_some() || self.is_metadata_current {
+            let name = (self.shard)
+                .with_image(|image| Some(image.topics.get(&offset.topic)?.name.clone()));
+            if name.is_some() || self.is_metadata_current {
+                let suffix = name
+                    .as_ref()
+                    .map(|it| format::key_suffix(it, offset.partition));
+                // An earlier name stays, because other groups' keys may have it.
+                self.topic_names.entry(offset.topic).or_insert(name);
                 return Ok(suffix);
             }
             internal_client::refresh_metadata(self.shard).await?;
