@@ -9,16 +9,16 @@ import random
 import shlex
 import time
 from collections.abc import Iterator
-from functools import partial
 from pathlib import Path
 
 from cluster import free_port, wait_until
 from confluent_kafka import Producer
+from confluent_kafka.admin import AdminClient, NewTopic
 from launcher import Server as Process
 
 from driver import host, report
 from driver.options import Parser
-from driver.rounds import Run
+from driver.rounds import Run, interleaved
 from driver.servers import Kafka, Server
 from driver.suites.base import Suite
 from driver.warm_up import Loads
@@ -47,7 +47,7 @@ class Registry(Suite):
     def parse(self, parser: Parser, arguments: list[str]) -> argparse.Namespace:
         parser.number("--rounds", 3, "starts of each registry")
         parser.number("--schemas", 10_000, "schemas, ten for each subject", VERSIONS)
-        parser.number("--lookups", 10_000, "lookups of each kind")
+        parser.number("--lookups", 5_000, "lookups of each kind")
         parser.add_argument("--karapace", type=shlex.split, metavar="COMMAND", help="also measure the Karapace that this command starts")
         return parser.parse_args(arguments)
 
@@ -56,7 +56,8 @@ class Registry(Suite):
 
     def run(self) -> None:
         broker = self.lab.server("millrace")
-        broker.use_topic(1, 1, {"cleanup.policy": "compact"}, "_schemas")
+        admin = AdminClient({"bootstrap.servers": broker.bootstrap})
+        admin.create_topics([NewTopic("_schemas", 1, 1, config={"cleanup.policy": "compact"})])["_schemas"].result(SECONDS_MAX)
         count = self.options.schemas // VERSIONS * VERSIONS
         producer = Producer({"bootstrap.servers": broker.bootstrap})
         for schema_id in range(1, count + 1):
@@ -65,7 +66,8 @@ class Registry(Suite):
             producer.produce("_schemas", json.dumps(value), json.dumps(key, separators=(",", ":")))
         assert producer.flush(SECONDS_MAX) == 0, "the schemas should be stored"
         names = ["millrace", "karapace"] if self.options.karapace else ["millrace"]
-        self.compare("lookups", names, COLUMNS, partial(self.measure, broker, count))
+        for number, name in interleaved(names, self.options.rounds):
+            self.record("lookups", name, number, self.measure(broker, count, name), COLUMNS)
 
     @contextlib.contextmanager
     def started(self, name: str, broker: Server, port: int) -> Iterator[Process]:
