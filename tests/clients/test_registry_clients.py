@@ -177,6 +177,9 @@ def test_an_import_keeps_ids_deletions_and_levels(api, topic, tmp_path):
         api.register(f"{topic}-cart", record("Cart", ITEM), references=[{"name": "Item", "subject": topic, "version": 1}])
         api.call("DELETE", f"/subjects/{topic}/versions/2")
         api.call("PUT", f"/config/{topic}", {"compatibility": "FULL"})
+        erased = api.register(f"{topic}-erased", record("Erased"))
+        api.call("DELETE", f"/subjects/{topic}-erased")
+        api.call("DELETE", f"/subjects/{topic}-erased?permanent=true")
         command = ["schema", "import", "--from", api.url, "--registry", target.url]
         everything = api.get("/schemas?deleted=true")
         assert millrace_command.result(*command) == {"imported": len(everything), "versions": len(everything)}
@@ -184,7 +187,7 @@ def test_an_import_keeps_ids_deletions_and_levels(api, topic, tmp_path):
         for path in ("/schemas?deleted=true", "/schemas", f"/config/{topic}", "/mode"):
             assert target.get(path) == api.get(path)
 
-        assert target.register(f"{topic}-new", record("Here")) > max(it["id"] for it in everything)
+        assert target.register(f"{topic}-new", record("Here")) > erased
         api.register(f"{topic}-new", record("There"))
         assert "nothing was changed" in millrace_command.error(*command)
 

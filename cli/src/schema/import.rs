@@ -11,6 +11,10 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+/// No API shows erased ids, and records may still have them. So new ids begin this much higher.
+const ID_GAP: i32 = 10_000;
+const GAP_SUBJECT: &str = "millrace-import-gap";
+
 #[derive(Args)]
 pub(super) struct Import {
     /// The other registry. A login goes before its host, as USER@ or USER:PASSWORD@
@@ -152,10 +156,29 @@ fn write(target: &Registry, contents: &Contents, own: &BTreeMap<Key, Version>) -
         let body = json!({"compatibility": level});
         target.call::<Value>(Method::PUT, &path, "", Some(&body))?;
     }
+    leave_gap(target, contents, own)?;
     let stored = list(target, "deleted=true")?;
     for (key, version) in versions {
         let is_stored = stored.get(key).is_some_and(|it| it.id == version.id);
         ensure!(is_stored, "version {} of {} is missing", key.1, key.0);
     }
     Ok(added)
+}
+
+/// Registers a schema at the end of the gap and erases it. The registry remembers its id.
+fn leave_gap(target: &Registry, contents: &Contents, own: &BTreeMap<Key, Version>) -> Result<()> {
+    let highest = contents.versions.values().map(|it| it.id).max();
+    let Some(id) = highest.and_then(|it| it.checked_add(ID_GAP)) else {
+        return Ok(());
+    };
+    if own.values().all(|it| it.id < id) {
+        let body = json!({"schema": "\"null\"", "id": id});
+        let path = ["subjects", GAP_SUBJECT, "versions"];
+        target.call::<Value>(Method::POST, &path, "", Some(&body))?;
+    }
+    // An interrupted import may have left it too.
+    for query in ["", "permanent=true"] {
+        if_found(target.call::<Value>(Method::DELETE, &["subjects", GAP_SUBJECT], query, None))?;
+    }
+    Ok(())
 }
