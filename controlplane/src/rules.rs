@@ -189,7 +189,7 @@ impl Rules {
             Level(8) => &OF_LEVEL_8,
             Level(9) => &OF_LEVEL_9,
             Level(10 | 11) => &OF_LEVEL_10,
-            Level(12) => &OF_LEVEL_12,
+            Level(12 | 13) => &OF_LEVEL_12,
             _ => &OF_LEVEL_1,
         }
     }

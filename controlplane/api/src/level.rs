@@ -4,7 +4,7 @@
 //! commands are applied. A program supports a range of them. The cluster is at one, which all of its controllers and brokers
 //! support; it is raised by a command and never lowered, so that until then every program can be replaced by the one before.
 //!
-//! Levels 1 to 11 are released and frozen. A new format, command or rule needs level 12.
+//! Levels 1 to 12 are released and frozen. A new format, command or rule needs level 13.
 
 use rkyv::{Archive, Deserialize, Serialize};
 use std::fmt;
@@ -32,7 +32,7 @@ impl Level {
     /// The first there was.
     pub const FIRST: Level = Level(1);
     /// The newest that this program knows. `docs/internals/formats.md` lists what each level adds.
-    pub const NEWEST: Level = Level(12);
+    pub const NEWEST: Level = Level(13);
     /// The oldest at which brokers serve. The controllers raise a cluster to it by themselves.
     pub const SERVING_MIN: Level = Level(11);
     /// From here on brokers say which disk they have and what has failed on it, and replicas may be eligible that are not in sync.
@@ -88,6 +88,8 @@ impl Level {
     pub const MARKERS_IN_TICKETS: Level = Level(12);
     /// From here on deleted topics are retained, and a topic may be protected.
     pub const RETAINED_TOPICS: Level = Level(12);
+    /// From here on a name changes its log in one command, and the metadata has what a restore needs.
+    pub const GUARDED_RESTORES: Level = Level(13);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);
 
