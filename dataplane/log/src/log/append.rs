@@ -57,7 +57,7 @@ impl<I: Io> Appender<'_, I> {
         if self.producers.borrow().has_forgotten()
             && let Some(original) = self.find_original(batch)?
         {
-            return Ok(self.duplicate(Repeated::This(original)));
+            return self.duplicate(batch, Repeated::This(original));
         }
         if let Some(known) = self.appended_before(batch)? {
             return Ok(known);
@@ -250,11 +250,17 @@ impl<I: Io> Appender<'_, I> {
 
     /// Where a batch stands that an idempotent producer sends again (KIP-98).
     pub fn appended_before(&self, batch: &Batch<'_>) -> Result<Option<Appended>, AppendError> {
-        let Some(batch) = Sequenced::of(&batch.header) else {
+        let Some(sequenced) = Sequenced::of(&batch.header) else {
             return Ok(None);
         };
-        let repeated = self.producers.borrow().check(&batch)?;
-        Ok(repeated.map(|repeated| self.duplicate(repeated)))
+        let repeated = self.producers.borrow().check(&sequenced)?;
+        repeated.map(|it| self.duplicate(batch, it)).transpose()
+    }
+
+    /// Whether the log has a batch with the same sequences that is known to have other bytes.
+    pub fn has_different_original(&self, batch: &Batch<'_>) -> bool {
+        let producers = self.producers.borrow();
+        Sequenced::of(&batch.header).is_some_and(|it| producers.has_different_original(&it))
     }
 
     fn find_original(&self, batch: &Batch<'_>) -> Result<Option<ProducerBatch>, AppendError> {
@@ -265,12 +271,20 @@ impl<I: Io> Appender<'_, I> {
         (self.retry_lookups).find_original(batch, &self.producers.borrow(), searcher)
     }
 
-    fn duplicate(&self, repeated: Repeated) -> Appended {
+    #[cold]
+    fn duplicate(&self, batch: &Batch<'_>, repeated: Repeated) -> Result<Appended, AppendError> {
+        if batch.header.attributes.is_transactional()
+            && let Repeated::This(original) = &repeated
+            && let Some(sequenced) = Sequenced::of(&batch.header)
+            && !(self.producers.borrow()).is_retry_in_transaction(&sequenced, original)
+        {
+            return Err(AppendError::ReusedSequence);
+        }
         let (known, next_offset, forgotten) = match repeated {
             Repeated::This(known) => (known, Offset(known.last_offset.0 + 1), false),
             Repeated::Before(known) => (known, known.base_offset, true),
         };
-        Appended {
+        Ok(Appended {
             base_offset: known.base_offset,
             next_offset,
             // Of one that was deleted since, nobody needs to know.
@@ -283,7 +297,7 @@ impl<I: Io> Appender<'_, I> {
             log_append_time_ms: known.log_append_time_ms,
             duplicate: true,
             forgotten,
-        }
+        })
     }
 
     /// Waits until an append of `bytes` bytes may no longer be busy, or until the log takes no more batches.

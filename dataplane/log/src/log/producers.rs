@@ -95,6 +95,29 @@ impl Producers {
         }
     }
 
+    /// Whether a transactional batch with the sequences of `original` counts as its retry.
+    ///
+    /// librdkafka gives the sequences of batches that were unacknowledged at an abort to new
+    /// records. The old batch is before the marker, or has arrived late and is after it. In the
+    /// second case only the bytes tell them apart. Those cannot decide in general, because kafkajs
+    /// gives a retry new timestamps.
+    pub(crate) fn is_retry_in_transaction(
+        &self,
+        batch: &Sequenced,
+        original: &ProducerBatch,
+    ) -> bool {
+        let open = self.transactions.open().get(&batch.producer_id);
+        let marker = self.transactions.last_markers.get(&batch.producer_id);
+        let follows_abort = marker.is_some_and(|it| it.may_be_abort && it.epoch == batch.epoch);
+        open.is_some_and(|it| it.first_offset <= original.base_offset)
+            && !(follows_abort && original.differs_from(batch))
+    }
+
+    /// Whether a batch with the same sequences and other bytes is remembered.
+    pub(crate) fn has_different_original(&self, batch: &Sequenced) -> bool {
+        matches!(self.check(batch), Ok(Some(Repeated::This(it))) if it.differs_from(batch))
+    }
+
     /// False unless a producer was evicted or has expired.
     #[inline]
     pub(crate) fn has_forgotten(&self) -> bool {

@@ -168,6 +168,8 @@ pub enum AppendError {
     OutOfOrder,
     #[error("out-of-order sequence number {found}, expected {expected}")]
     OutOfOrderSequence { expected: i32, found: i32 },
+    #[error("the batch has the sequence numbers of a batch from an ended transaction")]
+    ReusedSequence,
     #[error("producer epoch {found} is older than {current}")]
     InvalidProducerEpoch { current: i16, found: i16 },
     #[error("the producer has an open transaction, and the batch is not transactional")]

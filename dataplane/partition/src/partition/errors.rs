@@ -17,6 +17,8 @@ pub(super) fn append_error_code(error: &AppendError) -> ErrorCode {
         AppendError::OutOfOrderSequence { .. } => ErrorCode::OutOfOrderSequenceNumber,
         AppendError::InvalidProducerEpoch { .. } => ErrorCode::InvalidProducerEpoch,
         AppendError::InsideTransaction => ErrorCode::InvalidTxnState,
+        // librdkafka then aborts and takes a new epoch. An out-of-order error would be fatal.
+        AppendError::ReusedSequence => ErrorCode::InvalidTxnState,
         // Retriable: there is room again when a transaction ends.
         AppendError::TooManyProducers => ErrorCode::NotEnoughReplicas,
     }

@@ -74,6 +74,8 @@ pub struct Instance {
     has_stray_init: bool,
     coordinators: BTreeMap<CoordinatorType, BrokerId>,
     sequences: BTreeMap<Place, i32>,
+    /// The partitions in which it uses sequence numbers of the current epoch a second time.
+    rewound: BTreeSet<Place>,
     added: BTreeSet<Place>,
     begun: Instant,
     /// Attempts of the last request whose outcome is unknown.
@@ -104,6 +106,7 @@ impl Instance {
             has_stray_init: false,
             coordinators: BTreeMap::new(),
             sequences: BTreeMap::new(),
+            rewound: BTreeSet::new(),
             added: BTreeSet::new(),
             retries: 0,
         }
@@ -177,6 +180,16 @@ impl Instance {
         let batch = self.build_batch(place);
         self.has_strays = true;
         Ok(self.call(Body::Produce(vec![(batch.place, batch.bytes)])))
+    }
+
+    /// Stores a batch, and then acts as librdkafka does if the response is lost: the next batch
+    /// gets the same sequence. The transaction must not commit.
+    pub async fn give_up_batch(&mut self, place: &Place) -> Result<(), Failure> {
+        let sequence = self.sequences.get(place).copied().unwrap_or_default();
+        self.produce(std::slice::from_ref(place), 1).await?;
+        self.sequences.insert(place.clone(), sequence);
+        self.rewound.insert(place.clone());
+        Ok(())
     }
 
     /// Makes the transaction commit the end of these offsets as the group's position in its input.
@@ -254,10 +267,11 @@ impl Instance {
             self.id
         );
         self.sequences.clear();
+        self.rewound.clear();
         self.has_strays = false;
     }
 
-    async fn add(&mut self, place: &Place) -> Result<(), Failure> {
+    pub async fn add(&mut self, place: &Place) -> Result<(), Failure> {
         if self.protocol == Protocol::V1 && !self.added.contains(place) {
             let reply = self.request(Body::AddPartition(place.clone())).await;
             self.judge(reply.error, Some(place))?;
@@ -419,6 +433,13 @@ impl Instance {
             return Ok(());
         }
         if place.is_some_and(|place| !self.work.is_intact(place)) {
+            return Err(Failure::Abortable);
+        }
+        let refuses_sequence = matches!(
+            error,
+            ErrorCode::InvalidTxnState | ErrorCode::OutOfOrderSequenceNumber
+        );
+        if refuses_sequence && place.is_some_and(|place| self.rewound.contains(place)) {
             return Err(Failure::Abortable);
         }
         let records = &self.work.records;

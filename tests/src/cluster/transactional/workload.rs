@@ -164,7 +164,11 @@ async fn transact(
             }
             instance.abort().await?;
         }
-        5..=7 => instance.abort().await?,
+        5 => match instance.give_up_batch(&place).await {
+            Ok(()) | Err(Failure::Abortable) => instance.abort().await?,
+            Err(failure) => return Err(failure),
+        },
+        6..=7 => instance.abort().await?,
         _ => instance.commit().await?,
     }
     if instance.customer.draw(4) == 0 {

@@ -141,6 +141,7 @@ fn read_last(decoder: &mut Decoder<'_>) -> Decoded<LastMarker> {
         number: decoder.i32()?,
         offset: read_offset(decoder)?,
         written_ms: decoder.i64()?,
+        may_be_abort: true,
     })
 }
 
@@ -216,6 +217,7 @@ mod tests {
             number: 11,
             offset: Offset(15),
             written_ms: 900,
+            may_be_abort: true,
         };
         state.begin(open);
         state.last_markers.insert(7, last);

@@ -28,6 +28,11 @@ impl PartialEq for ProducerBatch {
 }
 
 impl ProducerBatch {
+    /// Whether it is known to have other bytes than this batch.
+    pub(super) fn differs_from(&self, batch: &Sequenced) -> bool {
+        self.fingerprint != Fingerprint::default() && self.fingerprint != batch.fingerprint
+    }
+
     /// How many records are in a row with it, as `in_row` were with the last one. Followers and recovery take what a leader took that had
     /// forgotten the producer, so it may begin another one.
     pub(super) fn row_after(&self, last: Option<&ProducerBatch>, in_row: u32) -> u32 {

@@ -38,12 +38,24 @@ pub struct ProducerTransaction {
 }
 
 /// A producer's last marker, with the highest epoch and number of all its markers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Eq)]
 pub(crate) struct LastMarker {
     pub(crate) epoch: i16,
     pub(crate) number: i32,
     pub(crate) offset: Offset,
     pub(crate) written_ms: i64,
+    /// It is not stored, so it is true for a marker from a checkpoint.
+    pub(crate) may_be_abort: bool,
+}
+
+/// Compares what a checkpoint stores.
+impl PartialEq for LastMarker {
+    fn eq(&self, other: &LastMarker) -> bool {
+        self.epoch == other.epoch
+            && self.number == other.number
+            && self.offset == other.offset
+            && self.written_ms == other.written_ms
+    }
 }
 
 /// A marker that may lie above the high watermark, and what it changed.
@@ -154,6 +166,7 @@ impl Transactions {
                 number,
                 offset,
                 written_ms: now_ms,
+                may_be_abort: !marker.commit,
             },
         );
         self.recent.push_back(RecentMarker {

@@ -32,6 +32,17 @@ pub(crate) fn redeem<I: Io>(
         Some(ErrorCode::InvalidTxnState | ErrorCode::TransactionAbortable)
     );
     if !has_ended && let Some(known) = partition.appended_before(batch) {
+        // A deposed leader may have missed the abort after which these sequences were reused.
+        if partition.log.appender().has_different_original(batch) {
+            let gap = Gap {
+                producer: batch.header.producer_id,
+                expected: batch.header.base_sequence,
+                found: batch.header.base_sequence,
+            };
+            if let Some(error) = partitions.doubts_gap(route, partition, gap) {
+                return Err(Verdict::Refuse(error));
+            }
+        }
         return Ok(Some(known));
     }
     let (header, now) = (&batch.header, partitions.io.now());
