@@ -319,3 +319,35 @@ async fn whatever_a_loss_of_power_leaves_has_all_that_was_promised() {
         assert!(found.is_some(), "not found: {fault}");
     }
 }
+
+/// A log that is opened a second time, in a process of its own.
+#[tokio::test]
+#[ignore = "it is run by the test below"]
+async fn restart() {
+    let directory = std::env::var_os(DRIVEN).expect("it is run by the test below");
+    let directory = Path::new(&directory);
+    let _data = DataDirectory::open(directory, 1, &PEERS.parse().unwrap()).unwrap();
+    let mut log = open_log(directory).unwrap();
+    append(&mut log, 0..=0).await;
+    append(&mut log, 1..=2).await;
+    drop(log);
+    append(&mut open_log(directory).unwrap(), 3..=3).await;
+}
+
+/// The second append reaches only the page cache, where the next process finds it.
+#[tokio::test]
+async fn records_whose_flush_has_failed_are_stored_before_later_ones_are_acknowledged() {
+    let directory = TestDirectory::in_memory();
+    let mut record = record("crash_tests::restart", (DRIVEN, directory.path()));
+    let mut promised = Promises::default();
+    record.changes.retain(|change| {
+        if let Change::Said(said) = change {
+            promised.hear(said);
+        }
+        !(promised.last == Some(0) && matches!(change, Change::Write(..)))
+    });
+    let image = TestDirectory::in_memory();
+    record.lay_out(record.changes.len(), Loss::Everything, image.path());
+    assert_eq!(promised.last, Some(3));
+    assert_eq!(fault(image.path(), &promised).await, Ok(()));
+}

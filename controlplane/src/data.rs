@@ -62,6 +62,8 @@ impl DataDirectory {
             None => format(path, id, peers)
                 .with_context(|| format!("cannot write in data directory {shown}"))?,
         };
+        // An earlier process may have renamed the identity and failed to flush that.
+        sync(path).with_context(|| format!("cannot flush data directory {shown}"))?;
         make_private(&path.join("meta"));
         process_support::private::restrict(&path.join("offsets"));
         Ok(DataDirectory {

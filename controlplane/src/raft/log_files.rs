@@ -61,8 +61,10 @@ impl LogFiles {
             purged_files: Vec::new(),
             _lock: lock,
         };
+        let mut last_bytes = Vec::new();
         for file in &found {
-            log.replay(&file.path, file.start)?;
+            last_bytes = fs::read(&file.path)?;
+            log.replay(&file.path, file.start, &last_bytes)?;
         }
         let first = index_after(log.state.purged);
         if log.state.last > log.state.purged && log.entries.first_index() != Some(first) {
@@ -73,6 +75,8 @@ impl LogFiles {
         }
         if let Some(last) = log.files.back() {
             // A killed process leaves records that are not flushed, and Raft takes all for flushed.
+            // After a failed flush Linux keeps their pages as clean, so only a new write stores them.
+            last.file.write_all_at(&last_bytes, 0)?;
             last.file.sync_data()?;
             log.config.sync_dir()?;
         } else {
@@ -154,11 +158,10 @@ impl LogFiles {
         self.entries.evict();
     }
 
-    fn replay(&mut self, path: &Path, start: u64) -> io::Result<()> {
-        let bytes = fs::read(path)?;
+    fn replay(&mut self, path: &Path, start: u64, bytes: &[u8]) -> io::Result<()> {
         self.end = start;
         self.push_file(OpenOptions::new().read(true).write(true).open(path)?);
-        let mut rest = &bytes[..];
+        let mut rest = bytes;
         while !rest.is_empty() {
             let offset = bytes.len() - rest.len();
             let replayed = LogRecord::decode(&mut rest).and_then(|record| {

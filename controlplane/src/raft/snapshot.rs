@@ -72,6 +72,8 @@ impl SnapshotStore {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
+        // The last save may have ended after its rename, and the log is purged for what is loaded.
+        File::open(directory)?.sync_all()?;
         Ok(SnapshotStore {
             directory: directory.to_owned(),
             saved: Arc::default(),

@@ -3,11 +3,12 @@
 use anyhow::{Context, bail};
 use process_support::data_files::check_access;
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 
 use super::lock_guard;
+use crate::control::disk_file::replace;
 
 /// Locked until this and all copies of the lock are closed; the kernel closes them with the process.
 pub struct DataDirectory {
@@ -54,6 +55,10 @@ impl DataDirectory {
             }
         }
         check_identity(path, broker)?;
+        // An earlier process may have renamed `disk.id` or `boot.id` and failed to flush that.
+        File::open(path)
+            .and_then(|directory| directory.sync_all())
+            .with_context(|| format!("cannot flush the data directory {shown}"))?;
         Ok(DataDirectory { lock })
     }
 
@@ -123,11 +128,6 @@ fn check_identity(path: &Path, broker: i32) -> anyhow::Result<()> {
             ),
         };
     }
-    let mut identity = File::create(&file).with_context(|| format!("cannot write {shown}"))?;
-    writeln!(identity, "{broker}")
-        .and_then(|()| identity.sync_all())
-        .with_context(|| format!("cannot write {shown}"))?;
-    File::open(path)
-        .and_then(|directory| directory.sync_all())
+    replace(path, IDENTITY_FILE, format!("{broker}\n"))
         .with_context(|| format!("cannot write {shown}"))
 }

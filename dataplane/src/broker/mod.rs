@@ -12,6 +12,7 @@ mod listeners;
 mod lock_guard;
 mod memory_watch;
 pub mod object_store;
+mod page_cache;
 mod permissions;
 mod reserve;
 pub mod restore;
@@ -97,6 +98,9 @@ pub fn run_with(mut config: BrokerConfig, uploads: &UploadOptions) -> anyhow::Re
         unbuffered_files: file_system.unbuffered,
         ..RingConfig::default()
     };
+    if config.data.join(BOOT_FILE).exists() {
+        page_cache::discard(&config.data, config.external_journal_dir());
+    }
     let recover = || {
         KeptTails::recover(
             &config.data,

@@ -104,7 +104,7 @@ fn read(data: &Path, name: &str) -> io::Result<Option<String>> {
 }
 
 /// As one step, which lasts.
-pub(super) fn replace(data: &Path, name: &str, bytes: impl AsRef<[u8]>) -> io::Result<()> {
+pub(crate) fn replace(data: &Path, name: &str, bytes: impl AsRef<[u8]>) -> io::Result<()> {
     let temporary = data.join(format!("{name}.tmp"));
     let mut file = File::create(&temporary)?;
     file.write_all(bytes.as_ref())?;
