@@ -302,8 +302,10 @@ impl<M: Machine> Group<M> {
                 .map_or(Duration::ZERO, |at| at.elapsed())
         };
         let silence = acked.map_or_else(since_election, |acked| acked.elapsed());
+        // With a long election timeout, the heartbeats may be further apart than the constant.
+        let silence_max = QUORUM_SILENCE_MAX.max(self.election_timeout);
         // The first comparison spares each request the locks of the second.
-        let is_heard = silence < QUORUM_SILENCE_MAX || silence < self.deadline(QUORUM_SILENCE_MAX);
+        let is_heard = silence < silence_max || silence < self.deadline(silence_max);
         is_alone || is_heard && !has_resigned
     }
 

@@ -22,6 +22,8 @@ const RELAYED_TIME_MIN: Duration = Duration::from_secs(3);
 /// A session is longer by this many of the broker's round trips, which covers a heartbeat whose
 /// packet is lost twice.
 const SESSION_ROUND_TRIPS: u32 = 4;
+/// A process that runs sends heartbeats much more often than this, however long its session is.
+const RUNNING_SILENCE_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub struct Sessions {
@@ -90,6 +92,19 @@ impl Sessions {
             true => Err(ControlError::DuplicateBroker),
             false => Ok(MetaCommand::RegisterBroker(new.clone())),
         }
+    }
+
+    /// The error for a process whose id is taken. A broker exits if it gets `DuplicateBroker` for
+    /// long, so it gets another error while it only has to wait for a session to expire.
+    pub(crate) fn refusal_of_successor(&self, id: BrokerId, now: Duration) -> ControlError {
+        let session = self.sessions.get(&id);
+        if session.is_some_and(|it| now < it.last + RUNNING_SILENCE_MAX) {
+            return ControlError::DuplicateBroker;
+        }
+        ControlError::InvalidRequest(format!(
+            "an earlier process of broker {id} is silent, and keeps the id until its session of {} ms expires",
+            self.limit.as_millis()
+        ))
     }
 
     /// Takes a heartbeat, if it is that of the process that is registered. What it asks to be proposed: that the broker is
@@ -366,6 +381,20 @@ mod tests {
             brokers: BTreeMap::from([(ID, record)]),
             ..MetadataImage::default()
         }
+    }
+
+    #[test]
+    fn a_successor_is_called_a_duplicate_only_while_its_predecessor_is_heard() {
+        let mut sessions = Sessions::new(18 * LIMIT);
+        sessions.lead(1, &image(), Duration::ZERO);
+        let is_duplicate = |sessions: &Sessions, now| {
+            assert!(sessions.held_by_other(ID, Incarnation([2; 16]), now));
+            sessions.refusal_of_successor(ID, now) == ControlError::DuplicateBroker
+        };
+        assert!(!is_duplicate(&sessions, 5 * LIMIT));
+        sessions.renew(ID, EPOCH, PROCESS, 10 * LIMIT);
+        assert!(is_duplicate(&sessions, 11 * LIMIT));
+        assert!(!is_duplicate(&sessions, 17 * LIMIT));
     }
 
     #[test]

@@ -22,12 +22,19 @@ impl<B: Backend> Handler<RegisterBroker> for Handlers<B> {
         if self.0.meta(|state| state.is_removed(broker.id)) {
             return Err(ControlError::RemovedBroker);
         }
+        let explain = |error| {
+            if error != ControlError::DuplicateBroker {
+                return error;
+            }
+            (self.0.state().sessions()).refusal_of_successor(broker.id, self.0.now())
+        };
         let command = with_sessions(&self.0, |sessions, _, now| {
             sessions.note_registration(now);
             sessions.register(&broker, now)
-        })?;
+        });
+        let command = command.map_err(explain)?;
         let known_disk = self.0.meta(|state| state.disk(broker.id));
-        let registration: Registration = self.change_meta(command).await?;
+        let registration: Registration = self.change_meta(command).await.map_err(explain)?;
         let (id, epoch) = (broker.id, registration.epoch);
         (self.0.state().sessions()).renew(id, epoch, broker.incarnation, self.0.now());
         if let (Some(known), Some(disk)) = (known_disk, broker.disk)

@@ -20,6 +20,7 @@ use super::failures::Failures;
 use super::rollback::{GuardedImage, WATCH_PAUSE_MS};
 use super::watchdog::Watchdog;
 use crate::io::Instant;
+use crate::limits::SHARD_SILENT_MS_MAX;
 use crate::shard::message::{Changed, Metadata, Reached};
 use control_api::ids::{BrokerEpoch, BrokerId, Incarnation, RegisteredBroker};
 use control_api::image::MetadataImage;
@@ -37,7 +38,8 @@ const REGISTER_PAUSE_MS: u64 = 200;
 const BEHIND_MS_MAX: u64 = 3_000;
 /// The image on disk may be this much older than the one in memory; what is missing comes again from the control plane.
 const STORE_PAUSE_MS: u64 = 500;
-/// Another process that lives this long under our id is there to stay; a predecessor's session ends much sooner.
+/// Another process that is heard for this long under our id is there to stay. The controllers
+/// respond with another error while that process is silent, so a longer session does not count.
 const REFUSED_MS_MAX: u64 = 10_000;
 /// How long a broker that wants to stop waits for its leaderships to be moved.
 const SHUTDOWN_MS_MAX: u64 = 5_000;
@@ -106,6 +108,8 @@ pub struct Machine {
     failures: Failures,
     watchdog: Watchdog,
     refused_since: Option<Instant>,
+    /// The reason for a failed registration that was logged last.
+    logged_refusal: Option<ControlError>,
     /// Why the process stops, if not because it was asked to.
     reason: Option<String>,
     last_turn: Instant,
@@ -156,6 +160,7 @@ impl Machine {
             failures: Failures::default(),
             watchdog: Watchdog::new(shards, now),
             refused_since: None,
+            logged_refusal: None,
             reason: None,
             last_turn: now,
             reached: vec![Reached::default(); shards],
@@ -305,9 +310,13 @@ impl Machine {
                     "this process was paused for longer than its lease; until a controller confirms its registration, only partitions with an in-sync follower accept appends"
                 );
             }
-            self.watchdog.excuse(now);
             // The lease has expired by itself. It is not revoked, so replicated appends continue.
             self.confirmation = Confirmation::Wanted { since: now };
+        }
+        // A long session's lease outlasts a pause after which the shards would count as stuck.
+        let pause_ms_max = self.lease_ms.min(SHARD_SILENT_MS_MAX / 2);
+        if now > self.last_turn.after_ms(pause_ms_max) {
+            self.watchdog.excuse(now);
         }
         self.last_turn = now;
         // Shards that were told to stop fall silent.
@@ -434,7 +443,9 @@ impl Machine {
             // Its metadata would be in a form that this program does not know.
             ControlError::UnsupportedLevel(reason) => self.give_up(now, reason),
             other => {
-                if std::mem::replace(&mut self.reachable, false) {
+                let was_reachable = std::mem::replace(&mut self.reachable, false);
+                let logged = self.logged_refusal.replace(other.without_text());
+                if was_reachable || logged != self.logged_refusal {
                     tracing::warn!(reason = %other, "cannot register with the controller quorum; retrying");
                 }
             }

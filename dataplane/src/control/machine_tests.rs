@@ -667,3 +667,13 @@ fn a_shard_that_was_held_up_with_its_process_or_told_to_stop_is_not_stuck() {
     link.pass_alone(2 * SHARD_SILENT_MS_MAX);
     assert_eq!(link.machine.view().shards_stuck, 0);
 }
+
+#[test]
+fn a_pause_within_a_long_lease_makes_no_shard_stuck() {
+    let mut link = Link::in_service();
+    link.machine.lease_ms = 6 * SHARD_SILENT_MS_MAX;
+    link.stop_for(2 * SHARD_SILENT_MS_MAX);
+    link.pass_alone(TURN_MS);
+    assert_eq!(link.machine.view().shards_stuck, 0);
+    assert!(link.may_append());
+}
