@@ -9,7 +9,7 @@ use config_tables::topic_config::broker_value;
 
 use crate::io::{Instant, Io};
 use crate::log::budgets::key_maps::KeyMapClaim;
-use crate::log::{CleanError, CleanerLimits, CleaningNeed, PassStats};
+use crate::log::{CleanError, CleanerLimits, CleaningNeed, MapNeed, Offset, PassStats};
 use crate::metrics::cleaner::CleanerMetrics;
 use crate::partition::Partition;
 use crate::partition::placement::routes::PartitionKey;
@@ -68,7 +68,7 @@ impl<I: Io> Cleaner<I> {
     /// Must be called every second. Starts the rounds when the backoff is over.
     pub(crate) fn tick(self: &Rc<Self>) {
         let (shard, now) = (&self.shard, self.shard.io.now());
-        let (backoff_ms, limits) = self.settings();
+        let (backoff_ms, limits) = settings(&self.shard);
         if let Some(partition) = self.current.borrow().upgrade() {
             partition
                 .log()
@@ -76,7 +76,7 @@ impl<I: Io> Cleaner<I> {
                 .set_cleaning_rate(limits.bytes_per_second);
         }
         let is_due = self.expects_work.get() || now >= self.last_run.get().after_ms(backoff_ms);
-        if is_due && !self.is_running.get() && self.may_clean() {
+        if is_due && !self.is_running.get() && may_clean(&self.shard) {
             if self.compacted().is_empty() {
                 self.last_run.set(now);
                 self.expects_work.set(false);
@@ -93,27 +93,6 @@ impl<I: Io> Cleaner<I> {
         self.publish_failures();
     }
 
-    /// Before the metadata is complete, `cleanup.policy` may have changed since it was stored.
-    fn may_clean(&self) -> bool {
-        self.shard.metadata.is_complete() && !self.shard.stopping.get()
-    }
-
-    /// The backoff, and the limits for all shards together.
-    fn settings(&self) -> (u64, CleanerLimits) {
-        let configs = configs_of_broker(&self.shard.image(), self.shard.broker);
-        let number = |name| broker_value(&configs, name).trim().parse::<f64>().ok();
-        // The casts saturate.
-        let map_bytes = number("log.cleaner.dedupe.buffer.size").unwrap_or(0.0) as usize;
-        let rate = number("log.cleaner.io.max.bytes.per.second");
-        let key_maps = &self.shard.log_shared.broker_budgets().key_maps;
-        let limits = CleanerLimits {
-            map_bytes: map_bytes.min(pressure::reduced(key_maps.bytes_max())),
-            bytes_per_second: rate.map_or(u64::MAX, |it| it as u64),
-        };
-        let backoff_ms = number("log.cleaner.backoff.ms").unwrap_or(0.0);
-        (backoff_ms as u64, limits)
-    }
-
     fn compacted(&self) -> Vec<(PartitionKey, Rc<Partition<I>>)> {
         let held = self.shard.held.borrow();
         let compacted = held.iter().filter_map(|(key, held)| match held {
@@ -127,10 +106,11 @@ impl<I: Io> Cleaner<I> {
 
     async fn run(self: Rc<Self>) {
         let mut has_cleaned = true;
-        while has_cleaned && self.may_clean() {
+        while has_cleaned && may_clean(&self.shard) {
             has_cleaned = false;
             for (key, partition, need) in self.find_due().await {
-                if let Some(claim) = self.reserve_key_map(&partition).await
+                let map_need = || Some(partition.upgrade()?.log().cleaner().map_need());
+                if let Some(claim) = reserve_key_map(&self.shard, map_need).await
                     && let Some(partition) = partition.upgrade()
                 {
                     has_cleaned |= self.clean(key, &partition, need, claim).await;
@@ -170,30 +150,6 @@ impl<I: Io> Cleaner<I> {
         due
     }
 
-    /// Waits for the memory of a pass. `None` if the pass is no longer wanted.
-    async fn reserve_key_map(&self, partition: &Weak<Partition<I>>) -> Option<KeyMapClaim> {
-        let shard = &self.shard;
-        let mut claim = shard.log_shared.broker_budgets().key_maps.claim(shard.id.0);
-        while self.may_clean() {
-            let need = partition.upgrade()?.log().cleaner().map_need();
-            let limit = self.settings().1.map_bytes;
-            // Logs with many records and few keys would otherwise be cleaned one at a time.
-            let wanted = if claim.is_contended() {
-                need.likely_bytes
-            } else {
-                need.bytes_max
-            };
-            // More records may become dirty before the pass begins.
-            let share = limit / shard.peers.count();
-            if claim.try_take(wanted.clamp(share, limit), limit) {
-                return Some(claim);
-            }
-            let retry = shard.io.now().after_ms(MAP_POLL_MS);
-            shard.io.sleep_until(retry).await;
-        }
-        None
-    }
-
     /// Returns whether the pass completed.
     async fn clean(
         &self,
@@ -214,7 +170,7 @@ impl<I: Io> Cleaner<I> {
         }
         let began = io.now();
         self.current.replace(Rc::downgrade(partition));
-        let limits = self.settings().1;
+        let limits = settings(&self.shard).1;
         let map_bytes = claim.bytes();
         let granted = CleanerLimits {
             map_bytes,
@@ -291,4 +247,71 @@ impl<I: Io> Cleaner<I> {
         (self.metrics.uncleanable_partitions).set(failures.len() as i64);
         self.metrics.uncleanable_bytes.set(bytes as i64);
     }
+}
+
+/// Compacts a log that was loaded from the backup as far as its source was compacted.
+pub(crate) async fn clean_until<I: Io>(
+    shard: &Shard<I>,
+    partition: &Partition<I>,
+    end: Offset,
+) -> Result<(), CleanError> {
+    let log = partition.log();
+    while log.cleaner().cleaned() < end.min(log.high_watermark()) {
+        let claim = reserve_key_map(shard, || Some(log.cleaner().map_need_until(end))).await;
+        let claim = claim.ok_or(CleanError::Cancelled)?;
+        let limits = CleanerLimits {
+            map_bytes: claim.bytes(),
+            ..settings(shard).1
+        };
+        let end = end.min(log.high_watermark());
+        log.cleaner().clean_until(end, limits).await?;
+    }
+    Ok(())
+}
+
+/// Before the metadata is complete, `cleanup.policy` may have changed since it was stored.
+fn may_clean<I: Io>(shard: &Shard<I>) -> bool {
+    shard.metadata.is_complete() && !shard.stopping.get()
+}
+
+/// The backoff, and the limits for all shards together.
+fn settings<I: Io>(shard: &Shard<I>) -> (u64, CleanerLimits) {
+    let configs = configs_of_broker(&shard.image(), shard.broker);
+    let number = |name| broker_value(&configs, name).trim().parse::<f64>().ok();
+    // The casts saturate.
+    let map_bytes = number("log.cleaner.dedupe.buffer.size").unwrap_or(0.0) as usize;
+    let rate = number("log.cleaner.io.max.bytes.per.second");
+    let key_maps = &shard.log_shared.broker_budgets().key_maps;
+    let limits = CleanerLimits {
+        map_bytes: map_bytes.min(pressure::reduced(key_maps.bytes_max())),
+        bytes_per_second: rate.map_or(u64::MAX, |it| it as u64),
+    };
+    let backoff_ms = number("log.cleaner.backoff.ms").unwrap_or(0.0);
+    (backoff_ms as u64, limits)
+}
+
+/// Waits for the memory of a pass. `None` if the pass is no longer wanted.
+async fn reserve_key_map<I: Io>(
+    shard: &Shard<I>,
+    need: impl Fn() -> Option<MapNeed>,
+) -> Option<KeyMapClaim> {
+    let mut claim = shard.log_shared.broker_budgets().key_maps.claim(shard.id.0);
+    while may_clean(shard) {
+        let need = need()?;
+        let limit = settings(shard).1.map_bytes;
+        // Logs with many records and few keys would otherwise be cleaned one at a time.
+        let wanted = if claim.is_contended() {
+            need.likely_bytes
+        } else {
+            need.bytes_max
+        };
+        // More records may become dirty before the pass begins.
+        let share = limit / shard.peers.count();
+        if claim.try_take(wanted.clamp(share, limit), limit) {
+            return Some(claim);
+        }
+        let retry = shard.io.now().after_ms(MAP_POLL_MS);
+        shard.io.sleep_until(retry).await;
+    }
+    None
 }

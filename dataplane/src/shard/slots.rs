@@ -4,6 +4,7 @@ use crate::io::Io;
 use crate::log::remote::format::Directory;
 use crate::partition::placement::routes::{PartitionKey, PartitionSlot, Place};
 use crate::partition::{Followers, Partition};
+use crate::shard::backup_port::backup_config;
 use crate::shard::held::Held;
 use crate::shard::{Shard, missed_markers, new_epochs, rewinds};
 use config_tables::topic_config::TopicConfig;
@@ -11,6 +12,9 @@ use control_api::ids::{RegisteredBroker, TopicId};
 use control_api::image::PartitionRecord;
 use control_api::partitions::in_sync_needed;
 use std::rc::Rc;
+
+/// An election may delay the backup's next round by this much.
+const ROUND_DELAY_MS_MAX: u64 = 15_000;
 
 /// What clients of a partition find on this shard; tells the partition whether it leads.
 pub(super) fn slot<I: Io>(
@@ -137,6 +141,12 @@ fn lead<I: Io>(
 ) {
     let brokers = record.replicas.iter().copied();
     let image = shard.metadata.image.borrow();
+    let is_new_epoch = !partition.leads() || partition.epoch() != record.leader_epoch;
+    if is_new_epoch && let Some(interval_ms) = backup_config(&image).interval_ms {
+        // Until the next round says how far the backup has read the log.
+        let until = shard.io.now().after_ms(interval_ms + ROUND_DELAY_MS_MAX);
+        partition.log().cleaner().extend_hold(until);
+    }
     let topic = image.topics.get(&key.topic);
     let min_isr = &shard.partitions.min_isr;
     let needed = |topic| in_sync_needed(&image, topic, min_isr.cap(key, record));

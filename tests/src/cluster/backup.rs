@@ -187,25 +187,18 @@ impl Backup {
         wait_for_recovery_point(cluster, cluster.clients.wall_clock_ms());
         for _ in 0..ADVANCING_CUTS {
             let before_ms = reported_ms(cluster);
-            let mut deadline = cluster.clients.now().after_ms(STALL_MS_MAX);
+            let deadline = cluster.clients.now().after_ms(STALL_MS_MAX);
             let objects = bucket.objects.borrow().len();
             while reported_ms(cluster) <= before_ms {
                 let uploaded = bucket.objects.borrow().len().saturating_sub(objects) as u64;
                 let is_late = cluster.clients.now() >= deadline.after_ms(uploaded * UPLOAD_MS_MAX);
-                if is_late {
-                    // A new replica that leads a compacted log may have to upload all of it, which
-                    // cannot end while the operator replaces the leader every second.
-                    let was_away = self.work.operator_is_away.replace(true);
-                    assert!(!was_away, "the backup stalls although nothing is broken");
-                    deadline = cluster.clients.now().after_ms(STALL_MS_MAX);
-                }
+                assert!(!is_late, "the backup stalls although nothing is broken");
                 self.work.rest(false);
                 cluster.pass(TRICKLE_MS);
                 self.work.rest(true);
                 cluster.pass(1_000 - TRICKLE_MS);
             }
         }
-        self.work.operator_is_away.set(false);
         self.check_restore(cluster);
         self.work.rest(false);
         cluster.control.borrow_mut().loses_one_in = loses_one_in;

@@ -30,9 +30,6 @@ const UNCLEAN: i8 = 1;
 pub async fn operate(work: Rc<Work>, mut customer: Customer) {
     while !work.stop.get() {
         work.pause(&customer, PAUSE_MS_MAX).await;
-        if work.operator_is_away.get() {
-            continue;
-        }
         let Some(place) = work.any_partition(&customer) else {
             continue;
         };

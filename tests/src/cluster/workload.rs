@@ -66,7 +66,6 @@ pub struct Work {
     pub control: Rc<RefCell<ControlPlane>>,
     pub(crate) processes: Processes,
     pub stop: Cell<bool>,
-    pub operator_is_away: Cell<bool>,
     /// The topic that is deleted for a while.
     pub pending_undeletion: Cell<Option<TopicId>>,
     /// The topics that were deleted for a while.
@@ -89,7 +88,6 @@ impl Work {
             control: cluster.control.clone(),
             processes: cluster.processes.clone(),
             stop: Cell::new(false),
-            operator_is_away: Cell::new(false),
             pending_undeletion: Cell::new(None),
             undeleted: RefCell::default(),
             resting: Cell::new(false),

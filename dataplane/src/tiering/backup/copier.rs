@@ -197,10 +197,20 @@ impl<I: Io> Pass<'_, I> {
         cleaner.hold_tombstones(Offset(unread.unwrap_or(0)), until);
         let gaps = &self.shard.partitions.remote.store.metrics.gaps;
         gaps.inc_by(copier.source.take_skipped_ranges());
-        if led(self.shard, &task.sample).is_none() {
-            return task.unchanged(Some(Obstacle::Outdated));
+        plan::note_cleaning(entry, &task.sample);
+        if task.sample.cleaned.is_none() && plan::has_reached(entry, &task.sample) {
+            // Compaction began after the cut, so a restore to the cut must not repeat it.
+            let end = &mut entry.copy.superseding_end;
+            *end = task.entry.copy.superseding_end.min(*end);
         }
         copied.obstacle = result.err();
+        if led(self.shard, &task.sample).is_none() {
+            // The next leader continues with what this one has read while it led.
+            if !copied.entry.has_records() {
+                return task.unchanged(Some(Obstacle::Outdated));
+            }
+            copied.obstacle = Some(Obstacle::Outdated);
+        }
         copied
     }
 }
@@ -216,7 +226,9 @@ impl<I: Io> Copier<'_, I> {
         select::until(io, self.pass.started.after_ms(COMMIT_WAIT_MS), committed).await;
         // A new leader's high watermark may be below the end of the copy.
         let end = sample.end.min(self.partition.high_watermark().0);
-        if self.has_diverged(entry).await? {
+        let has_diverged = self.has_diverged(entry).await?;
+        self.check_leads()?;
+        if has_diverged {
             if !accepts_loss {
                 return Err(Obstacle::Loss);
             }
@@ -246,6 +258,12 @@ impl<I: Io> Copier<'_, I> {
             return Err(Obstacle::Uncommitted);
         }
         Ok(())
+    }
+
+    /// The log of a follower may be truncated, so only what a leader has read counts.
+    fn check_leads(&self) -> Result<(), Obstacle> {
+        let led = led(self.pass.shard, self.sample);
+        led.map(drop).ok_or(Obstacle::Outdated)
     }
 
     /// Whether the partition lacks the last batch of the copy, unless that has expired.
@@ -290,7 +308,7 @@ impl<I: Io> Copier<'_, I> {
         let mut removed_end = cleaner.removed_tombstones_end();
         // An earlier leader may have removed some before this replica copied its log.
         if copy.begun_epoch != self.partition.leader_epoch() {
-            removed_end = removed_end.max(cleaner.copied_end());
+            removed_end = removed_end.max(cleaner.missed_tombstones_end());
         }
         from <= self.sample.start || removed_end.0 <= from.max(copy.cleaned)
     }
@@ -405,7 +423,7 @@ impl<I: Io> Copier<'_, I> {
             .await?;
             give_way().await;
         }
-        self.note_read(copy, from..next.0)?;
+        self.note_read(copy, from..next.0, &self.source.take_gaps())?;
         let piece = self.pass.shared.add(batches, next.0, merge.level).await;
         let replaced = copy.pieces[merge.first..].partition_point(|it| it.end <= piece.end);
         (copy.pieces).splice(merge.first..merge.first + replaced, [piece]);
@@ -445,6 +463,9 @@ impl<I: Io> Copier<'_, I> {
         let range = Offset(offsets.start)..Offset(offsets.end);
         let epochs = self.partition.log().epochs();
         let mut failure = None;
+        let mut gaps = Vec::new();
+        // It replaces the copy once the manifest is stored.
+        let mut extended = copy.clone();
         let mut objects = Box::pin(upload_until(
             tier,
             &self.source,
@@ -457,21 +478,27 @@ impl<I: Io> Copier<'_, I> {
             && let Some(object) = objects.next().await
         {
             match object {
-                Ok(object) => editor.append(object, &epochs),
+                Ok(object) => {
+                    gaps.extend(self.source.take_gaps());
+                    let read = offsets.start..object.end().0;
+                    failure = self.note_read(&mut extended, read, &gaps).err();
+                    if failure.is_none() {
+                        editor.append(object, &epochs);
+                    }
+                }
                 Err(UploadError::Read(error)) => failure = Some(error.into()),
                 Err(UploadError::Store(error)) => failure = Some(error.into()),
             }
         }
         // Its unfinished reads may be queued for the log's lock, and would block those behind them.
         drop(objects);
+        copy.only_copy_end = extended.only_copy_end;
         let end = editor.end().0;
         if let Some(obstacle) = failure.take_if(|_| end <= offsets.start) {
             return Err(obstacle);
         }
         let stored = editor.store().await?;
-        if end > offsets.start {
-            self.note_read(copy, offsets.start..end)?;
-        }
+        *copy = extended;
         base.manifest = stored.summary;
         copy.base = Some(base);
         copy.pieces.retain(|it| it.end > end);
@@ -490,10 +517,15 @@ impl<I: Io> Copier<'_, I> {
 
     /// Accounts for batches that join the copy. Meanwhile the cleaner may have run, or the read may
     /// have found corruption.
-    fn note_read(&self, copy: &mut LogCopy, offsets: Range<i64>) -> Result<(), Obstacle> {
+    fn note_read(
+        &self,
+        copy: &mut LogCopy,
+        offsets: Range<i64>,
+        gaps: &[Range<i64>],
+    ) -> Result<(), Obstacle> {
+        self.check_leads()?;
         let log = self.partition.log();
-        let gaps = self.source.take_gaps();
-        self.check_for_new_gaps(copy, offsets.start, &gaps)?;
+        self.check_for_new_gaps(copy, offsets.start, gaps)?;
         if !self.has_tombstones_for(copy, offsets.start) || self.has_only_copy_after(offsets.start)
         {
             return Err(Obstacle::Outdated);
@@ -534,6 +566,7 @@ impl<I: Io> Copier<'_, I> {
 
     /// Takes one step in copying a compacted log again.
     async fn rewrite(&mut self, entry: &mut Entry) -> Result<(), Obstacle> {
+        self.check_leads()?;
         let sample = self.sample;
         if self.has_only_copy_after(sample.start) {
             entry.rewrite = None;

@@ -33,9 +33,9 @@ use crate::messages::catalog::{BackupNames, Catalog, Piece};
 use crate::partition::Partition;
 use crate::partition::copier::{Attempt, Copier};
 use crate::partition::placement::routes::PartitionKey;
-use crate::shard::Shard;
 use crate::shard::backup_port::backup_config;
 use crate::shard::slots::renew_slot;
+use crate::shard::{Shard, cleaner};
 use crate::task::log_limit::LogLimit;
 use crate::task::pace::Pace;
 use crate::task::select;
@@ -304,6 +304,9 @@ impl<I: Io> Load<'_, I> {
                 .follow_deletion(Offset(start))
                 .await?;
         }
+        // The copy still has the values that compaction had removed from its source.
+        let compacted_end = Offset(copy.superseding_end.min(copy.end));
+        cleaner::clean_until(self.shard, self.partition, compacted_end).await?;
         Ok(())
     }
 

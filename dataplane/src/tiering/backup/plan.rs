@@ -62,6 +62,16 @@ pub(super) fn note_cut(entry: &mut Entry, sample: &Sample) {
             copy.superseding_end = copy.superseding_end.min(sample.stable_end);
         }
     }
+    note_cleaning(entry, sample);
+}
+
+/// A copy keeps the values that the cleaner has removed since it read them. Once it has reached
+/// a cut, it notes how far the log was cleaned then, and a load removes them again.
+pub(super) fn note_cleaning(entry: &mut Entry, sample: &Sample) {
+    if let Some(cleaned) = sample.cleaned.filter(|_| has_reached(entry, sample)) {
+        let end = &mut entry.copy.superseding_end;
+        *end = cleaned.min(sample.stable_end).max(*end);
+    }
 }
 
 /// Whether the entry restores the partition as it was at the cut.

@@ -184,7 +184,7 @@ fn sample<I: Io>(key: PartitionKey, partition: &Partition<I>) -> Sample {
         last_epoch: log.epoch_at(Offset(end.0 - 1)).map(|it| it.0),
         stable_end: producers.last_stable_offset(end).0,
         open: open.collect(),
-        cleaned: log.config().compaction.map(|_| log.cleaner().cleaned().0),
+        cleaned: log.cleaner().compacted_end().map(|it| it.0),
         bytes: log.bytes(),
     }
 }

@@ -1,10 +1,12 @@
 //! A restored backup has everything that clients knew of before its recovery point, at its offset.
 //!
 //! Unless it says that a partition is behind, it is also consistent: no transaction is there in
-//! part, a group's offset agrees with its output, and no offset lies beyond its log.
+//! part, a group's offset agrees with its output, and no offset lies beyond its log. It serves
+//! nothing that the leader had deleted or compacted away by then.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use control_api::ids::LeaderEpoch;
 use control_api::share::PartitionId;
 use dataplane::broker::restore::Snapshot;
 
@@ -13,6 +15,8 @@ use crate::cluster::by_id::Place;
 use crate::cluster::client::Produced;
 use crate::cluster::committed::Committed;
 use crate::cluster::coverage::Effect;
+use crate::cluster::keyed::Label;
+use crate::cluster::stored;
 use crate::cluster::transactional::calls::GROUP;
 use crate::cluster::transactional::{RecordId, is_marker};
 use crate::cluster::workload::Work;
@@ -22,6 +26,53 @@ use crate::cluster::workload::Work;
 pub struct Timeline {
     ends: BTreeMap<Place, Vec<KnownEnd>>,
     commits: BTreeMap<usize, i64>,
+    erasures: BTreeMap<Place, Vec<(i64, Erasure)>>,
+}
+
+/// What a leader no longer serves.
+#[derive(Clone, Copy, PartialEq)]
+struct Erasure {
+    leader_epoch: LeaderEpoch,
+    start: i64,
+    /// Each key occurs once below this offset.
+    cleaned: i64,
+}
+
+impl Erasure {
+    fn of(work: &Work, place: &Place) -> Option<Erasure> {
+        let control = work.control.borrow();
+        let topic = control.image().topics.get(&place.id)?;
+        let leader = topic.partitions.get(place.partition as usize)?.leader?;
+        let replica = stored::replica_in(&work.processes, leader, place)?;
+        // The local log of a tiered partition starts later, and counts as cleaned up to there.
+        let cleaned = Some(replica.log().cleaner().cleaned());
+        let cleaned = cleaned.filter(|it| *it > replica.log_start());
+        replica.leads().then(|| Erasure {
+            leader_epoch: replica.epoch(),
+            start: replica.earliest_offset().0,
+            cleaned: cleaned.map_or(0, |it| it.0),
+        })
+    }
+
+    fn check(self, place: &Place, log: &RestoredLog) {
+        let start = log.committed.start;
+        assert!(
+            start >= self.start || log.uncommitted.is_empty(),
+            "the restore of {place} starts at {start}, but its source started at {}",
+            self.start
+        );
+        let mut offsets = BTreeMap::new();
+        let records = log.uncommitted.iter();
+        for record in records.filter(|it| (start..self.cleaned).contains(&it.offset)) {
+            let label = Label::parse(&record.value);
+            let earlier = label.and_then(|it| offsets.insert(it.key, record.offset));
+            assert_eq!(
+                earlier, None,
+                "the restore of {place} has a record that was removed in favour of {}",
+                record.offset
+            );
+        }
+    }
 }
 
 struct KnownEnd {
@@ -85,6 +136,12 @@ impl Timeline {
                 end: work.records.end(&place),
                 counts_from: work.records.counts_from(&place),
             };
+            if let Some(erasure) = Erasure::of(work, &place) {
+                let erasures = self.erasures.entry(place.clone()).or_default();
+                if erasures.last().is_none_or(|it| it.1 != erasure) {
+                    erasures.push((now_ms, erasure));
+                }
+            }
             let ends = self.ends.entry(place).or_default();
             let is_same =
                 |it: &KnownEnd| it.end == known.end && it.counts_from == known.counts_from;
@@ -95,6 +152,13 @@ impl Timeline {
         for number in work.transactions.committed() {
             self.commits.entry(number).or_insert(now_ms);
         }
+    }
+
+    /// Only the leader of the cut counts, because replicas clean and expire at different times.
+    fn erasure_before(&self, place: &Place, epoch: LeaderEpoch, before_ms: i64) -> Option<Erasure> {
+        let erasures = self.erasures.get(place)?;
+        let (_, last) = erasures.iter().rfind(|it| it.0 < before_ms)?;
+        (last.leader_epoch == epoch).then_some(*last)
     }
 
     /// What an unclean election has given up does not count.
@@ -131,6 +195,11 @@ impl Restore {
             let Some(log) = self.logs.get(&place) else {
                 continue;
             };
+            let topic = &self.snapshot.image.topics[&place.id];
+            let epoch = topic.partitions[place.partition as usize].leader_epoch;
+            if let Some(erasure) = timeline.erasure_before(&place, epoch, before_ms) {
+                erasure.check(&place, log);
+            }
             let own = log.uncommitted.partition_point(|it| it.offset < end);
             let (found, added) = log.uncommitted.split_at(own);
             assert!(

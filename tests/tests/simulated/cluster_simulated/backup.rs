@@ -1,5 +1,9 @@
 //! The continuous backup. `cluster/checks/restored.rs` has the invariants of a restore.
 
+#[path = "backup/compacted.rs"]
+mod compacted;
+#[path = "backup/erased.rs"]
+mod erased;
 #[path = "backup/history.rs"]
 mod history;
 #[path = "backup/lost_copies.rs"]

@@ -47,7 +47,7 @@ impl KeyMapMemory {
         self.0.bytes_max
     }
 
-    /// A shard may have one claim at a time.
+    /// The claims of one shard share a place in the queue.
     pub fn claim(&self, shard: usize) -> KeyMapClaim {
         let ticket = self.0.next_ticket.fetch_add(1, SeqCst);
         self.0.queue[shard].ticket.store(ticket, SeqCst);

@@ -42,6 +42,19 @@ impl<'a, I: Io> Cleaner<'a, I> {
         self.status.hold.set(Some(TombstoneHold { from, until }));
     }
 
+    /// Keeps what a hold keeps, or else all tombstones that are left, until this time at least.
+    pub fn extend_hold(&self, until: Instant) {
+        match self.status.current_hold(self.state.io.now()) {
+            Some(hold) => self.hold_tombstones(hold.from, hold.until.max(until)),
+            None => self.hold_tombstones(Offset(0), until),
+        }
+    }
+
+    /// Lowers `end` to where a hold begins.
+    pub fn removable_end(&self, end: Offset) -> Offset {
+        self.status.removable_end(end, self.state.io.now())
+    }
+
     /// While a server is silent, one wrong clock can be the cluster's later bound. A pass that was
     /// stamped with it would keep its tombstones, and those of all later passes, until that time.
     /// The present clock may be the wrong one, so the monotonic clock measures their retention.
@@ -74,8 +87,11 @@ impl<'a, I: Io> Cleaner<'a, I> {
         let Some(config) = self.log.config().compaction else {
             return MapNeed::default();
         };
-        let dirty = Plan::of(self.log, config).dirty;
-        let records = (dirty.end.0 - dirty.start.0) as u64;
+        self.map_need_until(Plan::of(self.log, config).dirty.end)
+    }
+
+    pub fn map_need_until(&self, end: Offset) -> MapNeed {
+        let records = (end.0 - self.cleaned().0).max(0) as u64;
         // Twice the last pass's keys, and more if there are more records.
         let likely_keys = self.status.last_mapping.get().map_or(records, |last| {
             (2 * last.keys).saturating_mul(records.div_ceil(last.records.max(1)))
@@ -90,13 +106,41 @@ impl<'a, I: Io> Cleaner<'a, I> {
     pub async fn clean(self, limits: CleanerLimits) -> Result<PassStats, CleanError> {
         let config = self.log.config().compaction.ok_or(CleanError::Cancelled)?;
         let job = Job::begin(self.log, Purpose::Compaction, limits.bytes_per_second)?;
+        self.run(job, limits, || Plan::of(self.log, config)).await
+    }
+
+    /// Runs one pass over the committed records below `end`, whatever the log's config, and keeps
+    /// all tombstones. A log that was loaded from a backup thereby loses what its source had lost.
+    pub async fn clean_until(self, end: Offset, limits: CleanerLimits) -> Result<(), CleanError> {
+        let state = self.state;
+        state.until(|| !self.status.is_running.get()).await;
+        let job = Job::begin(self.log, Purpose::Restore, limits.bytes_per_second)?;
+        if state.segments.active().segment.base < end {
+            self.log.0.writer.roll_and_seal();
+        }
+        let is_sealed = || {
+            let segments = &state.segments;
+            segments.with_live(|live| live.iter().all(|it| it.base >= end || it.sealed.get()))
+        };
+        state.until(|| is_sealed() || job.check().is_err()).await;
+        let plan = || Plan::until(self.log, end);
+        self.run(job, limits, plan).await.map(drop)
+    }
+
+    async fn run(
+        &self,
+        job: Job<I>,
+        limits: CleanerLimits,
+        plan: impl FnOnce() -> Plan,
+    ) -> Result<PassStats, CleanError> {
         let result = async {
+            job.check()?;
             // The pass drops what lies below the log start, so a crash must not bring an earlier one back.
             while self.log.0.checkpointer.stored_start().max(Offset(0)) < self.log.log_start() {
                 job.check()?;
                 self.log.checkpoints().store_checkpoint(false).await?;
             }
-            pass::run(&job, &Plan::of(self.log, config), limits.map_bytes).await
+            pass::run(&job, &plan(), limits.map_bytes).await
         };
         let result = result.await;
         let stats = job.finish().await;
@@ -133,6 +177,15 @@ impl<'a, I: Io> Cleaner<'a, I> {
         self.status.state.borrow().cleaned.max(self.log.log_start())
     }
 
+    /// As [`Self::cleaned`], with the pass that is running and those of earlier leaders. `None` if
+    /// the log is not compacted, and none of its records has been.
+    pub fn compacted_end(&self) -> Option<Offset> {
+        let planned_end = self.status.planned_end();
+        let is_compacted =
+            self.log.config().compaction.is_some() || planned_end > self.log.log_start();
+        is_compacted.then(|| self.cleaned().max(planned_end).max(self.tombstone_floor()))
+    }
+
     /// Records below this offset may have been removed in favour of other records below it.
     ///
     /// A reader of the log up to `end` has the markers before that. Removals that depend only on
@@ -167,7 +220,19 @@ impl<'a, I: Io> Cleaner<'a, I> {
         let expired_end = state.expired_end(now_ms, retention_ms.unwrap_or(0));
         // The clock may have gone back since a pass removed some.
         let end = expired_end.max(state.oldest_pass_end());
-        self.status.removable_end(end, self.state.io.now())
+        self.removable_end(end.min(state.floor))
+    }
+
+    /// Tombstones below this offset may have been removed before this replica copied their batches.
+    pub fn missed_tombstones_end(&self) -> Offset {
+        let state = self.status.state.borrow();
+        // An election may have lowered the floor of a replica that has yet to clean its copy.
+        let floor = if state.cleaned < state.accepted_floor {
+            state.floor.max(state.accepted_floor)
+        } else {
+            state.floor
+        };
+        floor.min(self.copied_end())
     }
 
     /// Whether this replica or, as far as it knows, any other has ever been cleaned.

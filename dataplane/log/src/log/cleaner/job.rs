@@ -25,6 +25,8 @@ const REST_MS_MAX: u64 = 100;
 pub(super) enum Purpose {
     Compaction,
     Repair,
+    /// Compaction of a loaded log, whatever its config.
+    Restore,
 }
 
 pub(super) struct Job<I: Io> {
@@ -71,8 +73,9 @@ impl<I: Io> Job<I> {
 
     pub(super) fn check(&self) -> Result<(), CleanError> {
         // A pass needs a checkpoint beyond its input, and none passes a range that recovery skipped.
-        let may_compact =
-            self.log.config().compaction.is_some() && !self.log.0.checkpointer.is_held();
+        let is_compacted =
+            self.purpose == Purpose::Restore || self.log.config().compaction.is_some();
+        let may_compact = is_compacted && !self.log.0.checkpointer.is_held();
         let is_wanted = self.purpose == Purpose::Repair || may_compact;
         let is_open = self.state().lifecycle.get() == Lifecycle::Open && !self.log.is_poisoned();
         match is_wanted && is_open {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::hash::Hasher;
-use std::ops::Range;
 use std::rc::Rc;
 
 use wire::{BATCH_HEADER_BYTES, BatchHeader};
@@ -36,19 +35,19 @@ pub(super) async fn run<I: Io>(
 ) -> Result<(), CleanError> {
     let (log, dirty, log_start) = (&job.log, &plan.dirty, job.log.log_start());
     if let Some(corrupt) =
-        (log.corruption().corrupt_ranges().into_iter()).find(|it| it.start < dirty.end)
+        (log.corruption().corrupt_ranges().into_iter()).find(|it| it.start < plan.segments_end)
     {
         return Err(CleanError::Corrupt(corrupt));
     }
     (job.yields).set(plan.need.dirty_ratio <= YIELDING_DIRTY_RATIO_MAX);
     let mut segments = Vec::from(job.state().segments.snapshot());
-    segments.retain(|it| it.next.get() > log_start && it.next.get() <= dirty.end);
+    segments.retain(|it| it.next.get() > log_start && it.next.get() <= plan.segments_end);
     segments.retain(|it| it.sealed.get() && it.bytes.get() > 0);
 
     let records = (dirty.end.0 - dirty.start.0) as u64;
     let mut map = KeyMap::new(&job.state().io, dirty.start, records, map_bytes).await?;
     let result = async {
-        let mapped = map_keys(job, &segments, dirty.clone(), &mut map).await?;
+        let mapped = map_keys(job, &segments, plan, &mut map).await?;
         if mapped.has_transactions {
             depend_on_markers(log).await?;
         }
@@ -63,7 +62,8 @@ pub(super) async fn run<I: Io>(
             filter: Filter::new(&map, map_end, plan.tombstones_end),
             producer_batches: log.0.producers.borrow().batch_offsets(),
             evicted: log.0.producers.borrow().evicted.clone(),
-            aborted: AbortedBatches::new(log, dirty.end),
+            dirty_end: dirty.end,
+            aborted: AbortedBatches::new(log, plan.segments_end),
             markers: Markers::new(plan.markers_end),
             unprepared_end: Some(dirty.end),
         };
@@ -105,10 +105,12 @@ struct Mapped {
 async fn map_keys<I: Io>(
     job: &Job<I>,
     segments: &[Rc<Segment<I>>],
-    dirty: Range<Offset>,
+    plan: &Plan,
     map: &mut KeyMap,
 ) -> Result<Mapped, CleanError> {
-    let (mut aborted, mut has_transactions) = (AbortedBatches::new(&job.log, dirty.end), false);
+    let dirty = &plan.dirty;
+    let mut aborted = AbortedBatches::new(&job.log, plan.segments_end);
+    let mut has_transactions = false;
     let mut pace = Pace::default();
     for segment in segments.iter().filter(|it| it.next.get() > dirty.start) {
         let mut input = Input::open(job, segment, dirty.start).await?;
@@ -126,7 +128,7 @@ async fn map_keys<I: Io>(
                 let Some(record) = record.map_err(failed)? else {
                     break;
                 };
-                let is_dirty = record.has_key && record.offset >= dirty.start;
+                let is_dirty = record.has_key && dirty.contains(&record.offset);
                 if is_dirty && let Err(end) = map.add(&key, record.offset) {
                     return Ok(Mapped {
                         end,
@@ -153,6 +155,8 @@ struct Pass<'a, I: Io> {
     producer_batches: BTreeSet<Offset>,
     /// Their batches stay too, so that a retry is found.
     evicted: EvictedProducers,
+    /// Aborted batches from here on stay.
+    dirty_end: Offset,
     aborted: AbortedBatches<'a, I>,
     markers: Markers,
     /// The planned end, until it was stored before the first swap.
@@ -282,7 +286,7 @@ impl<'a, I: Io> Pass<'a, I> {
     ) -> Result<Filtered, CleanError> {
         let payload = &input.batch()[BATCH_HEADER_BYTES..];
         if self.markers.removes(&self.job.log, header, payload)
-            || self.aborted.contain(header).await?
+            || header.base_offset < self.dirty_end.0 && self.aborted.contain(header).await?
         {
             return Ok(Filtered::Empty);
         }

@@ -9,8 +9,9 @@ use crate::log::segments::segment::Segment;
 use crate::log::types::Offset;
 
 pub(super) struct Plan {
-    /// The dirty offsets. Their end is a segment boundary, unless there are none.
     pub(super) dirty: std::ops::Range<Offset>,
+    /// The pass reads the segments that end by this offset, which is not below the dirty offsets.
+    pub(super) segments_end: Offset,
     /// Tombstones below this offset are removed.
     pub(super) tombstones_end: Offset,
     /// Commit markers below this offset are removed, if earlier passes have removed all batches of their transactions.
@@ -74,6 +75,7 @@ impl Plan {
             .is_some_and(|first| (markers_end.max(log.log_start())..expired_end).contains(&first));
         Plan {
             dirty: start..end,
+            segments_end: end,
             tombstones_end,
             markers_end,
             delete_retention_ms: config.delete_retention_ms,
@@ -84,6 +86,25 @@ impl Plan {
                 waits_for_replicas: keeps_marker
                     || has_tombstone_below(expired_end) && !has_tombstone_below(tombstones_end),
             },
+        }
+    }
+
+    /// For the records below `end`, which must be committed and in sealed segments.
+    pub(super) fn until<I: Io>(log: &Log<I>, end: Offset) -> Plan {
+        let start = log.cleaner().cleaned();
+        let end = end.max(start);
+        let last_next = log.0.state.segments.with_live(|live| {
+            let last = live.iter().rfind(|it| it.base < end);
+            last.map(|it| it.next.get())
+        });
+        let config = log.config().compaction;
+        Plan {
+            dirty: start..end,
+            segments_end: last_next.map_or(end, |it| it.max(end)),
+            tombstones_end: Offset(0),
+            markers_end: Offset(0),
+            delete_retention_ms: config.map_or(0, |it| it.delete_retention_ms),
+            need: CleaningNeed::default(),
         }
     }
 }

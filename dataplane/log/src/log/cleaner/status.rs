@@ -79,8 +79,11 @@ impl CleanerStatus {
 
     /// Lowers `end` to where a hold begins.
     pub(super) fn removable_end(&self, end: Offset, now: Instant) -> Offset {
-        let hold = self.hold.get().filter(|it| now < it.until);
-        hold.map_or(end, |it| end.min(it.from))
+        self.current_hold(now).map_or(end, |it| end.min(it.from))
+    }
+
+    pub(super) fn current_hold(&self, now: Instant) -> Option<TombstoneHold> {
+        self.hold.get().filter(|it| now < it.until)
     }
 
     pub(crate) fn planned_end(&self) -> Offset {

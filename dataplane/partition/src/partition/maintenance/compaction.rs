@@ -74,12 +74,14 @@ impl<I: Io> Compaction<'_, I> {
         let followers = self.leader.followers().into_iter();
         let cleaned =
             followers.map(|follower| self.state.followers.get(self.leadership.epoch(), follower));
-        let floor = cleaned.fold(self.log.cleaner().cleaned(), Offset::min);
+        let all_cleaned = cleaned.fold(self.log.cleaner().cleaned(), Offset::min);
+        // The followers then keep what this leader holds for the backup, in case one of them leads.
+        let floor = self.log.cleaner().removable_end(all_cleaned);
         if floor > self.log.cleaner().tombstone_floor() {
             self.log.cleaner().raise_tombstone_floor(floor);
             self.leadership.tell_streams();
         }
-        self.log.cleaner().set_replicas_cleaned(floor);
+        self.log.cleaner().set_replicas_cleaned(all_cleaned);
     }
 
     /// As a new leader, whose log is the partition's history whatever it lacks.

@@ -1,0 +1,93 @@
+//! No restore serves a record that its source had erased before the restored time.
+
+use control_api::message::ConfigResource;
+use dataplane::io::Io;
+use millrace_tests::cluster::backup::{restore_copy, set_interval, wait_for_requests};
+use millrace_tests::cluster::by_id::Place;
+use millrace_tests::cluster::history::{DAY_MS, begin_load, set_length};
+use millrace_tests::cluster::{Cluster, committed};
+
+use super::super::rig::Rig;
+use super::super::tiering::offloaded;
+use super::compacted::compact_eagerly;
+use super::{backed_up, wait_for_backup, write_key};
+
+/// The log start, and the offsets of the records that have a value.
+fn served(cluster: &Cluster, place: &Place) -> (i64, Vec<i64>) {
+    let log = committed::read(cluster, place);
+    let values = log.records.iter().filter(|it| it.1.value.is_some());
+    (log.start, values.map(|it| *it.0).collect())
+}
+
+fn with_history(rig: Rig) -> Rig {
+    set_interval(&rig.cluster, 1_000);
+    set_length(&rig.cluster, DAY_MS);
+    rig
+}
+
+/// A time whose cut has all that has happened so far.
+fn next_point_ms(rig: &Rig) -> i64 {
+    wait_for_backup(rig);
+    rig.cluster.pass(1_000);
+    rig.cluster.clients.wall_clock_ms()
+}
+
+fn restore_topic(rig: &Rig, at_ms: i64) -> (i64, Vec<i64>) {
+    wait_for_backup(rig);
+    let name = format!("at-{at_ms}");
+    let place = begin_load(&rig.cluster, &rig.place, &name, Some(at_ms)).unwrap();
+    wait_for_requests(&rig.cluster);
+    served(&rig.cluster, &place)
+}
+
+fn assert_restores_match_the_source(rig: &Rig) {
+    let at_ms = next_point_ms(rig);
+    let expected = served(&rig.cluster, &rig.place);
+    let (restored, _) = restore_copy(&rig.cluster);
+    assert_eq!(served(&restored, &rig.place), expected, "the cluster");
+    assert_eq!(restore_topic(rig, at_ms), expected, "the topic");
+}
+
+#[test]
+fn a_value_that_compaction_has_removed_is_restored_only_to_an_earlier_time() {
+    let mut rig = with_history(backed_up(3));
+    write_key(&mut rig, "erased", Some(b"value"));
+    write_key(&mut rig, "kept", Some(b"value"));
+    write_key(&mut rig, "erased", None);
+    write_key(&mut rig, "twice", Some(b"value"));
+    write_key(&mut rig, "twice", Some(b"value"));
+    let before_ms = next_point_ms(&rig);
+    rig.cluster.pass(15_000);
+    compact_eagerly(&rig);
+    rig.wait_until("the value is removed", |rig| {
+        served(&rig.cluster, &rig.place).1 == [1, 3, 4]
+    });
+    // The restored logs then get no pass of their own.
+    let lazy = [("min.cleanable.dirty.ratio", "1")];
+    (rig.cluster).set_configs(ConfigResource::Topic(rig.place.id), &lazy);
+    assert_restores_match_the_source(&rig);
+    assert_eq!(restore_topic(&rig, before_ms).1, [0, 1, 3, 4]);
+    let uncompacted = [("cleanup.policy", "delete")];
+    (rig.cluster).set_configs(ConfigResource::Topic(rig.place.id), &uncompacted);
+    assert_restores_match_the_source(&rig);
+}
+
+#[test]
+fn records_that_were_deleted_or_have_expired_are_not_restored() {
+    for mut rig in [backed_up(3), offloaded(0, "2")].map(with_history) {
+        rig.write(5);
+        wait_for_backup(&rig);
+        // Inside a batch, and for a tiered partition first in the remote tier.
+        let end = committed::read(&rig.cluster, &rig.place).end;
+        for start in [13, end - 7] {
+            rig.delete_records(start);
+            assert_restores_match_the_source(&rig);
+        }
+        let retention = [("retention.ms", "7")];
+        (rig.cluster).set_configs(ConfigResource::Topic(rig.place.id), &retention);
+        rig.wait_until("retention empties the topic", |rig| {
+            served(&rig.cluster, &rig.place).1.is_empty()
+        });
+        assert_restores_match_the_source(&rig);
+    }
+}
