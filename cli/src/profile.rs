@@ -1,5 +1,8 @@
 //! Connection profiles: named files with the values of the flags that choose a cluster. They hold paths to secrets, never secrets.
 
+pub(crate) mod store_flags;
+
+use self::store_flags::StoreFlags;
 use crate::output::Format;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::{Args, Subcommand};
@@ -16,8 +19,10 @@ pub(crate) const BOOTSTRAP: &str = "bootstrap";
 pub(crate) const CONTROLLERS: &str = "controllers";
 pub(crate) const COMMAND_CONFIG: &str = "command_config";
 pub(crate) const REGISTRY: &str = "registry";
-/// Each is the id of a flag: two lists of addresses, then paths, and last a URL.
-pub(crate) const KEYS: [&str; 8] = [
+pub(crate) const STORE: &str = "tiered_store";
+pub(crate) const STORE_KEYS_FILE: &str = "tiered_keys_file";
+/// Each is the id of a flag: two lists of addresses, five paths, a URL, and the object store's settings.
+pub(crate) const KEYS: [&str; 17] = [
     BOOTSTRAP,
     CONTROLLERS,
     COMMAND_CONFIG,
@@ -26,6 +31,15 @@ pub(crate) const KEYS: [&str; 8] = [
     "tls_key",
     "tls_ca",
     REGISTRY,
+    STORE,
+    STORE_KEYS_FILE,
+    "tiered_endpoint",
+    "tiered_region",
+    "tiered_virtual_hosted",
+    "tiered_instance_credentials",
+    "tiered_encryption",
+    "tiered_kms_key",
+    "tiered_checksums",
 ];
 /// With any of these flags, the current profile could belong to another cluster.
 const CLUSTER_KEYS: usize = 3;
@@ -73,6 +87,10 @@ impl Profile {
             let Some(position) = KEYS.iter().position(|it| *it == name.replace('-', "_")) else {
                 bail!("`{name}` is not one of {}", KEYS.join(", "));
             };
+            let value = match value {
+                toml::Value::Boolean(flag) if name.starts_with("tiered") => flag.to_string().into(),
+                value => value,
+            };
             let items = match &value {
                 toml::Value::Array(items) if position < 2 => items.iter().collect(),
                 value => vec![value],
@@ -85,7 +103,11 @@ impl Profile {
                 position < 2 || !text.trim().is_empty(),
                 "`{name}` is empty; give it a path, or remove the line"
             );
-            if position >= 2 && KEYS[position] != REGISTRY && !text.starts_with('~') {
+            let is_path = match KEYS[position] {
+                STORE => !text.contains("://"),
+                key => key == STORE_KEYS_FILE || (2..7).contains(&position),
+            };
+            if is_path && !text.starts_with('~') {
                 text = path.with_file_name("").join(text).display().to_string();
             }
             profile.values.insert(KEYS[position], text);
@@ -198,6 +220,8 @@ pub(crate) struct Create {
     /// The cluster's schema registry
     #[arg(long = "registry", value_name = "URL")]
     registry_url: Option<String>,
+    #[command(flatten)]
+    store: Box<StoreFlags>,
     /// Replace a profile of this name
     #[arg(long)]
     replace: bool,
@@ -296,6 +320,9 @@ fn create(options: &Create) -> Result<()> {
             let file = std::path::absolute(file)?;
             profile.set(key, file.to_str().context("the path is not valid UTF-8")?);
         }
+    }
+    for (key, value) in options.store.values()? {
+        profile.set(key, value);
     }
     ensure!(
         profile.cluster_key().is_some(),

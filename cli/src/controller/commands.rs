@@ -10,7 +10,7 @@ use super::args::{
 use super::status_wait;
 use super::{bucket_restore, mirror, quorum_restore};
 use crate::confirm::Confirmation;
-use crate::target::{Access, Identity, Sources};
+use crate::target::{Access, Identity, Sources, refuse_guess};
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use process_support::parse::{self, SECONDS};
@@ -94,6 +94,9 @@ impl<T: Args> Confirmed<T> {
 }
 
 pub(crate) fn run(command: Command, sources: &Sources) -> Result<ExitCode> {
+    if let Command::Restore(it) = &command {
+        refuse_guess(sources, Access::change_if(!it.args.bucket.dry_run))?;
+    }
     match command {
         Command::Mirror(command) => mirror::run(command, sources),
         Command::Backup(args) => on_runtime(quorum_restore::backup(args)),

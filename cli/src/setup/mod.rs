@@ -8,11 +8,13 @@
 
 mod kubernetes;
 mod settings;
+mod store;
 
 use self::settings::Cluster;
 use crate::certificates::{Authority, Issued};
 use crate::dev::layout::replace_file;
 use crate::profile::Output;
+use crate::profile::store_flags::StoreFlags;
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use clap::Args;
@@ -48,11 +50,13 @@ pub(crate) struct Arguments {
     #[arg(long)]
     plaintext: bool,
     /// Write the Secrets of the Helm chart for this namespace, instead of the files of hosts
-    #[arg(long, value_name = "NAMESPACE", value_parser = parse_label, conflicts_with_all = ["hosts", "plaintext"])]
+    #[arg(long, value_name = "NAMESPACE", value_parser = parse_label, conflicts_with_all = ["hosts", "plaintext", "location"])]
     kubernetes: Option<String>,
     /// The name of the Helm release
     #[arg(long, value_name = "NAME", default_value = "millrace", value_parser = parse_label, requires = "kubernetes")]
     release: String,
+    #[command(flatten)]
+    store: Box<StoreFlags>,
     #[command(flatten)]
     output: Output,
 }
@@ -123,8 +127,10 @@ fn set_up_hosts(arguments: &Arguments) -> Result<()> {
         "{} has no cluster yet; name its hosts",
         arguments.dir.display()
     );
+    let store_values = arguments.store.values()?;
     let root = Directory::create(std::path::absolute(&arguments.dir)?)?;
     let cluster = extend_cluster(&root, known.as_deref(), arguments)?;
+    let store = store::Store::remember(&root, store_values)?;
     let mut shared = vec![("secret".to_owned(), root.random_text("secret")?)];
     let mut authorities = Vec::new();
     if cluster.is_secured {
@@ -154,7 +160,7 @@ fn set_up_hosts(arguments: &Arguments) -> Result<()> {
             arguments.renew,
         )?;
     }
-    root.write("profile.toml", &cluster.profile())?;
+    root.write("profile.toml", &(cluster.profile() + &store.profile()))?;
     root.write("prometheus.yml", &cluster.scrape_config())?;
     for (index, host) in cluster.hosts.iter().enumerate() {
         let directory = Directory::create(root.0.join(host))?;
@@ -168,6 +174,7 @@ fn set_up_hosts(arguments: &Arguments) -> Result<()> {
         for (name, text) in cluster.files_of(index) {
             directory.read_or_create(name, || Ok(text))?;
         }
+        store.install(&root, &directory)?;
     }
     let text = format!(
         "{} {}:\n{}wrote a directory for each host in {}\ninstall its files in {} on that host, as docs/deploy/linux.md shows\n",

@@ -1,7 +1,7 @@
 //! The places that can name a cluster: flags, variables, a profile and a running `millrace dev`.
 
 use super::local::{self, Local};
-use crate::profile::{self, KEYS, Profile};
+use crate::profile::{self, KEYS, Profile, STORE};
 use anyhow::Result;
 use clap::ArgMatches;
 use clap::builder::TypedValueParser;
@@ -66,10 +66,12 @@ impl Sources {
     /// Reads all variables, also those of flags that the subcommand does not have.
     pub(crate) fn read(matches: &ArgMatches) -> Result<Sources> {
         let mut sources = Sources::default();
-        if matches!(
-            matches.subcommand_name(),
-            None | Some("profile" | "dev" | "backup" | "restore" | "generate" | "completions")
-        ) {
+        let has_cluster = match matches.subcommand_name() {
+            None | Some("profile" | "dev" | "generate" | "completions") => false,
+            Some("backup" | "restore") => flag(matches, "data").is_none(),
+            Some(_) => true,
+        };
+        if !has_cluster {
             return Ok(sources);
         }
         let brokers =
@@ -106,7 +108,12 @@ impl Sources {
         let Some(profile) = self.profile() else {
             return command;
         };
+        // The profile's credentials must not go to another store.
+        let uses_store = self.of(STORE).is_some_and(|it| it.kind == profile.kind);
         let command = command.mut_args(|mut arg| {
+            if !uses_store && arg.get_id().as_str().starts_with("tiered_") {
+                return arg;
+            }
             if profile.rank != Rank::CurrentProfile && KEYS.contains(&arg.get_id().as_str()) {
                 arg = arg.env(None);
             }
