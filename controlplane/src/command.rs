@@ -160,6 +160,11 @@ pub enum MetaCommand {
         epochs: Vec<NewEpoch>,
     },
     CommitLogStarts(Vec<NewLogStart>),
+    SetStalledMarkers(Vec<(PartitionId, Marker)>),
+    RecordUnknownTransactions {
+        broker: BrokerId,
+        partitions: Vec<PartitionId>,
+    },
     MoveReplicas(Vec<AutomaticMove>),
     SetManualTopic {
         topic: TopicId,
@@ -224,6 +229,8 @@ formats! {
         151 ChangeStorage(StorageChange),
         152 BeginEpochs { broker: RegisteredBroker, epochs: Vec<NewEpoch> },
         236 CommitLogStarts(Vec<NewLogStart>),
+        244 SetStalledMarkers(Vec<(PartitionId, Marker)>),
+        245 RecordUnknownTransactions { broker: BrokerId, partitions: Vec<PartitionId> },
         153 MoveReplicas(Vec<AutomaticMove>),
         154 SetManualTopic { topic: TopicId, is_manual: bool },
         155 ChangeTiers { broker: RegisteredBroker, changes: Vec<TierChange> },
@@ -280,6 +287,9 @@ impl Command for MetaCommand {
             MetaCommand::ChangeStorage(_) => Level::RESOURCE_LIMITS,
             MetaCommand::BeginEpochs { .. } => Level::RECOVERY,
             MetaCommand::CommitLogStarts(_) => Level::SAFE_DEFAULTS,
+            MetaCommand::SetStalledMarkers(_) | MetaCommand::RecordUnknownTransactions { .. } => {
+                Level::GUARDED_RESTORES
+            }
             MetaCommand::MoveReplicas(_) | MetaCommand::SetManualTopic { .. } => Level::BALANCING,
             MetaCommand::ChangeTiers { .. }
             | MetaCommand::RenewStoreClaim(_)

@@ -38,6 +38,7 @@ mod quorum;
 mod recovery;
 mod replica_health;
 mod replica_state;
+mod restored;
 mod restores;
 mod retained;
 mod safe_defaults;
@@ -109,6 +110,7 @@ fn every_version_of_everything_is_still_read() {
             replica_health::requests(),
             vec![safe_writes::request(), log_start::request()],
             vec![Request::DescribeSettings],
+            vec![restored::request()],
             security::requests(),
             transactions::requests(),
             storage_health::requests(),
@@ -154,6 +156,7 @@ fn every_version_of_everything_is_still_read() {
     ]);
     let all_events = all_events
         .chain(security::events())
+        .chain(restored::events())
         .chain(tiering::events())
         .chain([backup::event(), restores::event()])
         .chain(retained::events())
@@ -174,6 +177,7 @@ fn every_version_of_everything_is_still_read() {
             replica_health::commands(),
             vec![safe_writes::command(), log_start::command()],
             security::commands(),
+            restored::commands(),
             vec![storage_health::acknowledge(90), recovery::command()],
             balancing::commands(),
             tiering::commands(),
@@ -237,6 +241,7 @@ fn every_version_of_everything_is_still_read() {
         ]
         .map(str::to_owned),
     );
+    known.extend([restored::IMAGE, restored::MOVE].map(str::to_owned));
     known.insert(replica_health::DISK_FULL.to_owned());
     known.insert(level_11::mirrored_topic::IMAGE.to_owned());
     known.insert(level_11::alteration::COMMAND.to_owned());

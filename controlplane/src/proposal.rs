@@ -253,9 +253,11 @@ fn settle_topic(
     if new.partitions == -1 {
         new.partitions = cluster_default(image, "num.partitions");
     }
+    let mut has_builtin_factor = false;
     if new.replication_factor == -1 {
         let of_all = image.broker_configs.get(&None);
         let is_set = of_all.is_some_and(|it| it.contains_key(DEFAULT_REPLICATION_FACTOR));
+        has_builtin_factor = !is_set;
         new.replication_factor = if is_set {
             cluster_default(image, DEFAULT_REPLICATION_FACTOR)
         } else {
@@ -264,6 +266,10 @@ fn settle_topic(
     }
     if !offsets_topic::is_offsets_topic(&new.name, new.id) {
         protection::check_new_topic(image, &new)?;
+    }
+    // `apply` then notes how many replicas the topic is to get later.
+    if has_builtin_factor && image.feature_level >= Level::GUARDED_RESTORES {
+        new.replication_factor = -1;
     }
     Ok(new)
 }

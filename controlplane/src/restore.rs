@@ -17,6 +17,7 @@ use anyhow::{Context, bail, ensure};
 use control_api::compat::unversioned::decode_any_image;
 use control_api::ids::Position;
 use control_api::image::MetadataImage;
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -28,7 +29,7 @@ pub async fn restore(
 ) -> anyhow::Result<String> {
     let images = read_images(files)?;
     let (file, newest) = image::newest(&images)?;
-    let restored = image::with_margins(newest)?;
+    let restored = image::for_surviving_logs(newest)?;
     let at = restored.position();
 
     let shown = data.display();
@@ -88,7 +89,7 @@ pub async fn restore(
         let installed = own.install(at, state).await;
         installed.with_context(|| format!("cannot write in {shown}"))?;
     }
-    meta.install(at, MetaState::of(restored))
+    meta.install(at, MetaState::restored(restored, &BTreeSet::new()))
         .await
         .with_context(|| format!("cannot write in {shown}"))?;
     directory.finish_restore()?;
@@ -111,28 +112,41 @@ pub async fn read_states(
 ) -> anyhow::Result<(QuorumStates, String)> {
     let images = read_images(files)?;
     let (file, newest) = image::newest(&images)?;
-    let restored = image::with_margins(newest)?;
     let has_brokers = images.iter().any(|(file, _)| !is_backup_file(file));
     ensure!(
         has_brokers || offsets_from.is_none(),
         "without any broker's image the records are lost, and groups would skip new ones; leave out --offsets-from"
     );
-    let mut offsets = match offsets_from {
-        Some(backup) => read_offsets(backup, &restored).await?.1,
-        None => export::import(restored.feature_level, std::iter::empty()),
+    let offsets = match offsets_from {
+        Some(backup) => Some(read_offsets(backup, newest).await?.1),
+        None => None,
     };
-    offsets.retire_producers();
+    let states = restored_states(&images, offsets, has_brokers)?;
     let summary = format!(
         "{} topics of cluster {} from {}, with {} committed offsets",
         newest.topics.len(),
         newest.cluster_id,
         file.display(),
-        offsets.offset_count()
+        states.offsets.offset_count()
     );
+    Ok((states, summary))
+}
+
+/// The part of [`read_states`] that needs no files. Without `has_brokers`, all records are lost.
+pub fn restored_states(
+    images: &[(&Path, MetadataImage)],
+    offsets: Option<OffsetsState>,
+    has_brokers: bool,
+) -> anyhow::Result<QuorumStates> {
+    let (_, newest) = image::newest(images)?;
+    let restored = image::for_surviving_logs(newest)?;
+    let empty = || export::import(restored.feature_level, std::iter::empty());
+    let mut offsets = offsets.unwrap_or_else(empty);
+    offsets.retire_producers();
     let topics = newest.topics.values().filter(|_| !has_brokers);
     let lost = topics.flat_map(|it| (0..).zip(&it.partitions).map(|(number, _)| (it.id, number)));
     let meta = MetaState::restored(restored, &lost.collect());
-    Ok((QuorumStates { meta, offsets }, summary))
+    Ok(QuorumStates { meta, offsets })
 }
 
 fn is_backup_file(file: &Path) -> bool {

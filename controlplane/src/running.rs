@@ -100,6 +100,7 @@ impl RunningNode {
         tasks.spawn(supervise::lead_brokers(node.clone()));
         tasks.spawn(supervise::balance_leaders(node.clone()));
         tasks.spawn(supervise::balance_replicas(node.clone()));
+        tasks.spawn(supervise::publish_stalled_markers(node.clone()));
         tasks.spawn(supervise::expire_deleted_topics(node.clone()));
         tasks.spawn(supervise::forget_deleted_topics(node.clone()));
         tasks.spawn(supervise::expire_offsets(node.clone()));

@@ -186,6 +186,18 @@ pub(crate) async fn balance_replicas(node: Arc<Node>) {
     }
 }
 
+/// While this node leads `meta`: saves the decisions that no partition has yet, within a tenth of a core.
+pub(crate) async fn publish_stalled_markers(node: Arc<Node>) {
+    let handlers = Handlers(Arc::clone(&node));
+    loop {
+        let begun = node.now();
+        // What fails now is found again at the next look.
+        let _ = handlers.publish_stalled_markers().await;
+        let pause = node.now().saturating_sub(begun) * 9;
+        sleep(pause.clamp(BALANCE_PAUSE_MIN, BALANCE_PAUSE_MAX)).await;
+    }
+}
+
 async fn bootstrap(node: &Node) {
     let cluster_id = random_cluster_id();
     let command = MetaCommand::Bootstrap {

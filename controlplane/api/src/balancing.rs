@@ -78,16 +78,19 @@ pub enum MoveReason {
     Disk,
     Replicas,
     Leaders,
+    /// The topic was created with too few replicas (feature level 13).
+    MissingReplica,
 }
 
 impl MoveReason {
-    pub const ALL: [MoveReason; 6] = [
+    pub const ALL: [MoveReason; 7] = [
         Self::DeadBroker,
         Self::Decommission,
         Self::Racks,
         Self::Disk,
         Self::Replicas,
         Self::Leaders,
+        Self::MissingReplica,
     ];
 
     pub fn name(self) -> &'static str {
@@ -98,12 +101,13 @@ impl MoveReason {
             Self::Disk => "disk",
             Self::Replicas => "replicas",
             Self::Leaders => "leaders",
+            Self::MissingReplica => "missing_replica",
         }
     }
 
-    /// Whether the move takes a replica off a broker that cannot keep it. Other moves only improve the balance.
+    /// Whether the move adds a replica, or takes one off a broker that cannot keep it. Other moves only improve the balance.
     pub fn is_required(self) -> bool {
-        self <= Self::Decommission
+        self <= Self::Decommission || self == Self::MissingReplica
     }
 }
 

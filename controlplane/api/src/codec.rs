@@ -49,8 +49,8 @@ const FAMILIES: [(std::ops::RangeInclusive<u8>, &str); 17] = [
     (184..=191, "a message between brokers"),
     (192..=223, "a Raft message"),
     (224..=227, "a snapshot"),
-    (228..=239, "a metadata command"),
-    (240..=255, "data of an unknown program"),
+    (228..=249, "a metadata command"),
+    (250..=255, "data of an unknown program"),
 ];
 
 fn family(kind: u8) -> &'static str {

@@ -85,6 +85,8 @@ impl MetadataImage {
                 .map(|group| self.group_configs_entry(group))),
             sum((self.default_min_isrs.keys()).map(|id| self.default_min_isr_entry(*id))),
             sum(self.manual_topics.keys().map(|id| self.manual_entry(*id))),
+            sum(self.wanted_factors.keys().map(|id| self.wanted_entry(*id))),
+            archived_entry("restore", &self.restore),
             self.coordinator_entries(),
             self.producer_id_entry(),
             self.level_entry(),
@@ -150,6 +152,8 @@ impl MetadataImage {
             }
             MetadataEvent::ManualTopicSet { topic, .. } => self.manual_entry(*topic),
             MetadataEvent::DefaultMinIsrSet { topic, .. } => self.default_min_isr_entry(*topic),
+            MetadataEvent::WantedFactorSet { topic, .. } => self.wanted_entry(*topic),
+            MetadataEvent::RestoreChanged(_) => archived_entry("restore", &self.restore),
             MetadataEvent::BrokerConfigsChanged { broker, .. } => {
                 self.broker_configs_entry(*broker)
             }
@@ -269,6 +273,13 @@ impl MetadataImage {
     fn manual_entry(&self, topic: TopicId) -> u64 {
         let known = self.manual_topics.get(&topic);
         known.map_or(0, |()| Entry::of("manual").bytes(&topic.0).sum())
+    }
+
+    fn wanted_entry(&self, topic: TopicId) -> u64 {
+        self.wanted_factors.get(&topic).map_or(0, |factor| {
+            let entry = Entry::of("wanted factor").bytes(&topic.0);
+            entry.number(*factor).sum()
+        })
     }
 
     fn default_min_isr_entry(&self, topic: TopicId) -> u64 {

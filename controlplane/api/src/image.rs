@@ -13,6 +13,7 @@ use crate::level::{Level, Levels};
 use crate::map::Map;
 use crate::mirror::{Mirror, MirrorImage, MirroredTopic};
 use crate::replica_state::ReplicaState;
+use crate::restored::RestoreImage;
 use crate::retained::{RetainedTopic, Undeletion};
 use crate::security::acl::{AclEntry, ResourcePattern};
 use crate::security::quota::{QuotaEntity, QuotaKey, QuotaValue};
@@ -44,11 +45,16 @@ pub struct MetadataImage {
     pub topics: Map<TopicId, TopicRecord>,
     pub topic_ids: Map<String, TopicId>,
     /// The `min.insync.replicas` that applies where no config sets it, if that is not 1. It is fixed
-    /// when the topic is created. Empty below [`Level::SAFE_DEFAULTS`].
+    /// once the topic has its replicas. Empty below [`Level::SAFE_DEFAULTS`].
     pub default_min_isrs: Map<TopicId, u32>,
     /// The topics that the balancer leaves alone. They are here so that a restore keeps them. Empty
     /// below [`Level::SAFE_DEFAULTS`].
     pub manual_topics: Map<TopicId, ()>,
+    /// The replication factors of the topics that were created with fewer replicas, because brokers
+    /// were absent or cordoned. Empty below [`Level::GUARDED_RESTORES`].
+    pub wanted_factors: Map<TopicId, u16>,
+    /// Empty below [`Level::GUARDED_RESTORES`].
+    pub restore: RestoreImage,
     /// Per broker; the key `None` holds the cluster-wide defaults (`""` in the Kafka protocol).
     pub broker_configs: BTreeMap<Option<BrokerId>, BTreeMap<String, String>>,
     /// By the group's name; only of groups for which something was set.
@@ -144,11 +150,17 @@ pub enum MetadataEvent {
         topic: TopicId,
         configs: BTreeMap<String, String>,
     },
-    /// Follows the topic's creation in the same entry.
+    /// Follows the topic's creation, or the arrival of its last wanted replica, in the same entry.
     DefaultMinIsrSet {
         topic: TopicId,
         min_isr: u32,
     },
+    /// `None`: the topic has its replicas, or is gone.
+    WantedFactorSet {
+        topic: TopicId,
+        factor: Option<u16>,
+    },
+    RestoreChanged(RestoreImage),
     BrokerConfigsChanged {
         broker: Option<BrokerId>,
         configs: BTreeMap<String, String>,
@@ -233,6 +245,8 @@ crate::formats! {
         94 PartitionsAdded { topic: TopicId, first: u32, records: Vec<PartitionRecord> },
         95 TopicConfigsChanged { topic: TopicId, configs: BTreeMap<String, String> },
         116 DefaultMinIsrSet { topic: TopicId, min_isr: u32 },
+        118 WantedFactorSet { topic: TopicId, factor: Option<u16> },
+        119 RestoreChanged(RestoreImage),
         96 BrokerConfigsChanged { broker: Option<BrokerId>, configs: BTreeMap<String, String> },
         97 CoordinatorChanged { shard: u32, record: CoordinatorRecord },
         98 NextProducerId(i64),
@@ -348,6 +362,11 @@ impl MetadataImage {
             MetadataEvent::DefaultMinIsrSet { topic, min_isr } => {
                 self.default_min_isrs.insert(*topic, *min_isr);
             }
+            MetadataEvent::WantedFactorSet { topic, factor } => match factor {
+                Some(factor) => self.wanted_factors.insert(*topic, *factor),
+                None => drop(self.wanted_factors.remove(topic)),
+            },
+            MetadataEvent::RestoreChanged(restore) => self.restore.clone_from(restore),
             MetadataEvent::BrokerConfigsChanged { broker, configs } => {
                 self.broker_configs.insert(*broker, configs.clone());
             }

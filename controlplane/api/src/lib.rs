@@ -40,6 +40,7 @@ pub mod registration;
 pub mod replica_health;
 pub mod replica_state;
 pub mod resolver;
+pub mod restored;
 pub mod retained;
 pub mod secret;
 pub mod sections;

@@ -1,5 +1,6 @@
 //! What brokers and operators have changed about the replicas of partitions: who is in sync, who leads, and where they are.
 
+use crate::balancing::BrokerState;
 use crate::cordon::is_cordoned;
 use crate::ids::{BrokerId, LeaderEpoch, PartitionEpoch, RegisteredBroker, TopicId};
 use crate::image::{MetadataImage, PartitionRecord, TopicRecord};
@@ -7,6 +8,8 @@ use crate::level::Level;
 use config_tables::topic_config::{MIN_ISR, TopicConfig};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
+
+const DEFAULT_FACTOR: usize = 3;
 
 /// How many replicas must be in sync for a leader to let consumers see more: `min.insync.replicas`, or all if there are fewer (KIP-966).
 /// While there are fewer in sync, whoever has left the set has everything that was acknowledged.
@@ -35,15 +38,21 @@ pub fn new_topic_min_isr(level: Level, replicas: usize) -> u32 {
     }
 }
 
-/// The replication factor of a new topic if no config sets it.
+/// The replication factor of a new topic if no config sets it. `apply` uses it from level 13 on.
 pub fn default_replication_factor(image: &MetadataImage) -> i16 {
-    const FACTOR: usize = 3;
     if image.feature_level < Level::DISKS {
         return 1;
     }
     // Fenced brokers count, or a topic that is created during a restart would keep fewer replicas.
     let brokers = image.brokers.keys().filter(|id| !is_cordoned(image, **id));
-    brokers.take(FACTOR).count().max(1) as i16
+    brokers.take(DEFAULT_FACTOR).count().max(1) as i16
+}
+
+/// What [`default_replication_factor`] is once the absent and cordoned brokers are back.
+pub fn wanted_replication_factor(image: &MetadataImage) -> u16 {
+    let brokers = image.brokers.keys().chain(&image.restore.absent_brokers);
+    let staying = brokers.filter(|id| BrokerState::of(image, **id) != BrokerState::Decommission);
+    staying.take(DEFAULT_FACTOR).count().max(1) as u16
 }
 
 /// A topic's configs on a broker whose dynamic configs are `broker_configs`.

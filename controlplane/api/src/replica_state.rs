@@ -1,4 +1,4 @@
-//! The part of a partition's metadata that is empty while the partition is healthy, is not being reassigned and is not tiered.
+//! The part of a partition's metadata that is empty while the partition is healthy, is not being reassigned, and is neither tiered nor trimmed.
 //!
 //! The image holds it only for the partitions where it is not empty, from [`crate::level::Level::REPLICA_STATE`] on.
 
@@ -29,6 +29,9 @@ extensible! {
         /// From feature level 12 on: the markers of the transactions that ended while the topic was
         /// deleted. Its leader writes them before it serves.
         21 missed_markers: Vec<Marker>,
+        /// From feature level 13 on: DeleteRecords has deleted the records below this offset. It is
+        /// here so that a restore of the controllers keeps it.
+        28 log_start: i64,
     }
 }
 

@@ -22,6 +22,9 @@ pub enum LossCause {
     IncompleteBackup,
     /// A broker lost its power or its shared memory while it acknowledged records before flushing them (feature level 12).
     UnflushedRecords,
+    /// A transaction was aborted because restored controllers did not know how it had ended
+    /// (feature level 13).
+    UnknownTransaction,
 }
 
 /// The latest unacknowledged loss of a partition.

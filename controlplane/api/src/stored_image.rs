@@ -37,6 +37,8 @@ const DEFAULT_MIN_ISRS: SectionId = SectionId::new(18, 1);
 const RETAINED_TOPICS: SectionId = SectionId::new(21, 1);
 const UNDELETIONS: SectionId = SectionId::new(22, 1);
 const MANUAL_TOPICS: SectionId = SectionId::new(23, 1);
+const WANTED_FACTORS: SectionId = SectionId::new(28, 1);
+const RESTORE: SectionId = SectionId::new(29, 1);
 
 crate::sectioned! { MetadataImage: 120 was [1 below 6: ImageV1, 2 below 9: ImageV2] }
 
@@ -76,6 +78,8 @@ impl Sectioned for MetadataImage {
         sections.put(RETAINED_TOPICS, &self.retained_topics);
         sections.put(UNDELETIONS, &self.undeletions);
         sections.put(MANUAL_TOPICS, &self.manual_topics);
+        sections.put(WANTED_FACTORS, &self.wanted_factors);
+        sections.put(RESTORE, &self.restore);
     }
 
     fn take_sections(sections: &mut Sections) -> Result<Self, CodecError> {
@@ -109,6 +113,8 @@ impl Sectioned for MetadataImage {
         Ok(MetadataImage {
             security,
             default_min_isrs: sections.take(DEFAULT_MIN_ISRS)?,
+            wanted_factors: sections.take(WANTED_FACTORS)?,
+            restore: sections.take(RESTORE)?,
             replica_states: sections.take(REPLICA_STATES)?,
             store_claims: sections.take(STORE_CLAIMS)?,
             deleted_topics: sections.take(DELETED_TOPICS)?,

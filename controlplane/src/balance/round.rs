@@ -267,6 +267,7 @@ impl<'a> Cluster<'a> {
         }
         self.redirect_moves(&mut plan, &mut pass);
         let is_replacing = self.replace_replicas(&mut plan, is_automatic, &mut pass);
+        pass.progress.is_busy |= self.add_missing_replicas(&mut plan, &mut pass);
         pass.progress.is_busy |= is_replacing;
         let avoided = pass.progress.destinations.avoided();
         if !avoided.is_empty() {
@@ -462,6 +463,44 @@ impl<'a> Cluster<'a> {
             }
         }
         is_replacing
+    }
+
+    /// Gives each partition of a short topic one more replica. Returns whether any such move is
+    /// planned or can be planned soon.
+    fn add_missing_replicas(&self, plan: &mut Plan<'_>, pass: &mut Pass) -> bool {
+        let reason = MoveReason::MissingReplica;
+        let mut is_adding = false;
+        let mut blocked_count = 0;
+        for (index, view) in self.partitions.iter().enumerate() {
+            let topic = view.key.0;
+            let wanted = self.image.wanted_factors.get(&topic).copied().unwrap_or(0);
+            let count = plan.partitions[index].replicas.len();
+            if count >= usize::from(wanted)
+                || view.is_moving()
+                || plan.partitions[index].reason.is_some()
+                || self.state.manual_topics().contains(&topic)
+            {
+                continue;
+            }
+            let outcome = match self.obstacle(view) {
+                Some(obstacle) => Replacement::Blocked(obstacle),
+                None if view.bytes.is_none() => Replacement::Waiting,
+                None => plan.replace(index, count, reason, self.need(view, reason), true),
+            };
+            match outcome {
+                Replacement::Planned | Replacement::Waiting => {
+                    plan.partitions[index].movable = Movable::Nothing;
+                    is_adding = true;
+                }
+                Replacement::Blocked(_) => blocked_count += 1,
+            }
+        }
+        if blocked_count > 0 {
+            pass.notes.push(format!(
+                "{blocked_count} partitions were created with too few replicas, and wait for a broker"
+            ));
+        }
+        is_adding
     }
 
     /// The goals after the first. Only a full disk cannot wait until the cluster is calm, has reported and has met the first goal.

@@ -14,6 +14,7 @@ pub(super) fn event() -> MetadataEvent {
         state: ReplicaState {
             missed_markers: Vec::new(),
             damage_index: 0,
+            log_start: 0,
             adding: vec![BrokerId(4), BrokerId(5)],
             removing: vec![BrokerId(3)],
             eligible: vec![BrokerId(2)],

@@ -457,6 +457,8 @@ pub(super) fn image() -> MetadataImage {
         topic_ids: Map::from_iter([(text("orders"), TOPIC)]),
         default_min_isrs: Map::default(),
         manual_topics: Map::default(),
+        wanted_factors: Map::default(),
+        restore: Default::default(),
         broker_configs: BTreeMap::from([(Some(BROKER), configs()), (None, configs())]),
         group_configs: Map::default(),
         coordinators: vec![coordinator()],

@@ -71,7 +71,7 @@ impl HandlerMetrics {
             )?,
             balancer_moves: counters(
                 "millrace_balancer_moves_total",
-                "Moves that this controller's balancer started, by reason: dead_broker, decommission, racks, disk, replicas or leaders.",
+                "Moves that this controller's balancer started, by reason: dead_broker, decommission, missing_replica, racks, disk, replicas or leaders.",
                 "reason",
                 &MoveReason::ALL.map(MoveReason::name),
             )?,

@@ -19,6 +19,7 @@ mod partitions;
 mod pruning;
 mod quorum_backup;
 mod reports;
+mod restored;
 mod reuse_waits;
 mod security;
 mod share;

@@ -80,6 +80,7 @@ pub(super) fn note_loss(change: &mut Change, (topic, partition): (TopicId, u32),
         | LossCause::OtherDisk
         | LossCause::UncleanElection
         | LossCause::UnflushedRecords
+        | LossCause::UnknownTransaction
         | LossCause::IncompleteBackup => false,
     };
     if !may_have_gaps || change.image.backup.summary.is_none() {

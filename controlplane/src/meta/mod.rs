@@ -24,8 +24,10 @@ mod recovery;
 mod replica_state;
 mod replicas;
 mod reports;
+mod restored;
 mod retained;
 mod security;
+mod short_topics;
 mod stale_names;
 mod storage_health;
 mod stored;
@@ -99,6 +101,7 @@ impl MetaState {
     pub(crate) fn restored(image: MetadataImage, incomplete: &BTreeSet<(TopicId, u32)>) -> Self {
         let mut state = MetaState::of(image);
         storage_health::record_restore_losses(&state.image, &mut state.integrity, incomplete);
+        restored::adopt_log_starts(&state.image, &mut state.integrity);
         state
     }
 
@@ -363,6 +366,14 @@ impl MetaState {
             MetaCommand::CommitLogStarts(starts) => {
                 recovery::commit_log_starts(&mut change, starts)
             }
+            MetaCommand::SetStalledMarkers(markers) => {
+                restored::set_stalled_markers(&mut change, markers);
+                done(Ok(()))
+            }
+            MetaCommand::RecordUnknownTransactions { broker, partitions } => {
+                restored::record_unknown_transactions(&mut change, *broker, partitions);
+                done(Ok(()))
+            }
             MetaCommand::ChangeTiers { broker, changes } => {
                 or_error(tiering::change_tiers(&mut change, *broker, changes))
             }
@@ -418,6 +429,7 @@ impl MetaState {
                 done(Ok(()))
             }
         };
+        short_topics::review(&mut change);
         let events = change.events;
         (response, events)
     }
@@ -534,6 +546,8 @@ impl Change<'_> {
             | MetadataEvent::PartitionChanged { .. }
             | MetadataEvent::TopicConfigsChanged { .. }
             | MetadataEvent::DefaultMinIsrSet { .. }
+            | MetadataEvent::WantedFactorSet { .. }
+            | MetadataEvent::RestoreChanged(_)
             | MetadataEvent::BrokerConfigsChanged { .. }
             | MetadataEvent::CoordinatorChanged { .. }
             | MetadataEvent::NextProducerId(_)

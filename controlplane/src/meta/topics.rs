@@ -43,7 +43,8 @@ pub(super) fn create_in_epochs(
     let mut partitions = match new.assignment.is_empty() {
         true => {
             let count = check_count(change, 0, new.partitions)?;
-            placement::place(change, count, new.replication_factor)?
+            let factor = super::short_topics::first_factor(change, new);
+            placement::place(change, count, factor)?
         }
         false => {
             let count = i32::try_from(new.assignment.len()).unwrap_or(i32::MAX);
@@ -69,6 +70,7 @@ pub(super) fn create_in_epochs(
         let topic = record.id;
         change.push(MetadataEvent::DefaultMinIsrSet { topic, min_isr });
     }
+    super::short_topics::note_creation(change, new, replication_factor(change, &record));
     super::recovery::note_creation(change, record.id, 0, &record.partitions);
     if !new.assignment.is_empty() {
         balancing::mark_manual(change, new.id);

@@ -73,7 +73,7 @@ impl OffsetsState {
 
     /// Prepares a backup for service. Partitions may have seen later epochs and transaction numbers than the backup has, so every
     /// transactional id must continue with a new producer id. Decisions stay until their markers are written. Partition leaders abort
-    /// the transactions that were open, because they resolve to `Unknown`.
+    /// the transactions that were open, because they resolve to `Unknown`, and report that as a loss.
     pub fn retire_producers(&mut self) {
         for (id, record) in self.transactions.records.clone().iter() {
             self.end_staged(id, false);

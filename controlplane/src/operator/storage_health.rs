@@ -58,6 +58,7 @@ pub async fn losses(
             LossCause::DamagedHolders => "damaged-holders",
             LossCause::IncompleteBackup => "incomplete-backup",
             LossCause::UnflushedRecords => "unflushed-records",
+            LossCause::UnknownTransaction => "unknown-transaction",
         };
         table.row([
             json!(topic_name(&image, topic)),

@@ -76,6 +76,28 @@ pub(super) fn with_margins(image: &MetadataImage) -> anyhow::Result<MetadataImag
     raised.context("an index, epoch or producer id of the image is too large to be raised")
 }
 
+/// As [`with_margins`], for brokers that still have their logs. It keeps what only the controllers
+/// can tell the first leaders: where the logs start, and how stalled transactions have ended.
+pub(super) fn for_surviving_logs(image: &MetadataImage) -> anyhow::Result<MetadataImage> {
+    let mut restored = with_margins(image)?;
+    if image.feature_level < Level::GUARDED_RESTORES {
+        return Ok(restored);
+    }
+    restored.restore.retired_producers_end = restored.next_producer_id;
+    for (key, state) in image.replica_states.iter() {
+        if state.log_start > 0 {
+            restored.replica_states.get_or_default(*key).log_start = state.log_start;
+        }
+    }
+    for (key, marker) in &image.restore.stalled_markers {
+        if image.topics.contains_key(&key.0) {
+            let state = restored.replica_states.get_or_default(*key);
+            state.missed_markers.push(*marker);
+        }
+    }
+    Ok(restored)
+}
+
 /// Where a restored Raft log continues that ended at `last`.
 pub(super) fn position_after(last: Position) -> Position {
     Position {
@@ -88,6 +110,10 @@ fn raise(mut image: MetadataImage) -> Option<MetadataImage> {
     image.index = image.index.checked_add(INDEX_MARGIN)?;
     image.term = image.term.checked_add(TERM_MARGIN)?;
     image.next_producer_id = image.next_producer_id.checked_add(PRODUCER_ID_MARGIN)?;
+    if image.feature_level >= Level::GUARDED_RESTORES {
+        image.restore.absent_brokers.extend(image.brokers.keys());
+    }
+    image.restore.stalled_markers.clear();
     image.brokers.clear();
     image.security.endpoints.clear();
     // The restored controllers know of no reassignment, and of no eligible or failed replica.

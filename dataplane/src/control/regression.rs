@@ -54,6 +54,8 @@ pub(super) fn check_event(ours: &MetadataImage, event: &MetadataEvent) -> Checke
         | MetadataEvent::TopicDeleted(_)
         | MetadataEvent::TopicConfigsChanged { .. }
         | MetadataEvent::DefaultMinIsrSet { .. }
+        | MetadataEvent::WantedFactorSet { .. }
+        | MetadataEvent::RestoreChanged(_)
         | MetadataEvent::BrokerConfigsChanged { .. }
         | MetadataEvent::AclsChanged { .. }
         | MetadataEvent::UserChanged { .. }

@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use control_api::calls::CommitLogStarts;
+use control_api::calls::{CommitLogStarts, MetadataIndex};
 use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::recovery::NewLogStart;
@@ -17,6 +17,8 @@ use crate::task::log_limit::LogLimit;
 
 /// A call that failed is tried again after this long.
 const RETRY_MS: u64 = 100;
+const STORE_LOOK_MS: u64 = 20;
+const STORE_WAIT_MS_MAX: u64 = 5_000;
 
 pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>) {
     let io = &shard.io;
@@ -56,12 +58,40 @@ async fn commit<I: Io>(
         // Until the upgrade is finalized, DeleteRecords waits only for the ISR.
         vec![Ok(()); batch.len()]
     };
+    if batch.iter().any(|(key, _)| may_be_missed(shard, *key)) {
+        await_stored_image(shard).await?;
+    }
     for (&(key, deletion), result) in batch.iter().zip(results) {
         shard.partitions.uncommitted_deletions.remove(key, deletion);
         // A refusal means that the epoch has ended. The metadata that says so ends the wait.
         if let Some(partition) = shard.open_partition(key).filter(|_| result.is_ok()) {
             partition.deletion().note_committed(deletion);
         }
+    }
+    Ok(())
+}
+
+/// Whether a replica outside the ISR may keep the records, and the image has the log start for it.
+fn may_be_missed<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool {
+    shard.with_image(|image| {
+        let topic = image.topics.get(&key.topic);
+        let record = topic.and_then(|it| it.partitions.get(key.partition as usize));
+        image.feature_level >= Level::GUARDED_RESTORES
+            && record.is_some_and(|it| it.in_sync.len() < it.replicas.len())
+    })
+}
+
+/// Waits until this broker's disk has every change of the metadata so far. A restore of the
+/// controllers reads that file.
+async fn await_stored_image<I: Io>(shard: &Shard<I>) -> Result<(), ControlError> {
+    let index = shard.peers.call_controller(MetadataIndex).await?;
+    let io = &shard.io;
+    let deadline = io.now().after_ms(STORE_WAIT_MS_MAX);
+    while shard.metadata.stored_index() < index {
+        if io.now() >= deadline {
+            return Err(ControlError::Unavailable);
+        }
+        io.sleep_until(io.now().after_ms(STORE_LOOK_MS)).await;
     }
     Ok(())
 }

@@ -117,6 +117,8 @@ impl Changed {
             | MetadataEvent::BrokerRemoved(_)
             | MetadataEvent::CoordinatorChanged { .. }
             | MetadataEvent::NextProducerId(_)
+            | MetadataEvent::WantedFactorSet { .. }
+            | MetadataEvent::RestoreChanged(_)
             | MetadataEvent::FeatureLevelSet(_)
             | MetadataEvent::AclsChanged { .. }
             | MetadataEvent::UserChanged { .. }

@@ -2,6 +2,9 @@
 //!
 //! A leader asks the controllers about every transaction that has been open for a while. It writes the marker of a decided one, and aborts
 //! one that they do not know. It reports one that only a reservation covers to its coordinator, so that it can time out.
+//!
+//! Restored controllers do not know the transactions from before the restore, and one of them may
+//! have committed. So the leader has a loss recorded before it aborts such a transaction.
 
 use crate::io::{Instant, Io};
 use crate::log::Offset;
@@ -9,9 +12,9 @@ use crate::partition::Partition;
 use crate::partition::leader::transactions::{abort_open, write_marker};
 use crate::partition::maintenance::worklist::Task;
 use crate::partition::placement::routes::PartitionKey;
-use crate::shard::Shard;
+use crate::shard::{Shard, missed_markers};
 use crate::task::log_limit::LogLimit;
-use control_api::calls::ResolveTransactions;
+use control_api::calls::{ReportUnknownTransactions, ResolveTransactions};
 use control_api::message::ControlError;
 use control_api::transactions::calls::{AdmitMode, AdmitRequest, MarkerSafety};
 use control_api::transactions::{Producer, RESOLUTIONS_MAX, ReservationOwner, Resolution};
@@ -45,7 +48,13 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {
         let open = open_transactions(&shard).await;
         let now = shard.io.now();
         let later = now.after_ms(OPEN_MS_MIN);
-        let with_time = |open| (open, watched.get(&open).copied().unwrap_or(later));
+        let first_time = |open| if is_retired(&shard, open) { now } else { later };
+        let with_time = |open| {
+            (
+                open,
+                watched.get(&open).copied().unwrap_or(first_time(open)),
+            )
+        };
         watched = open.into_iter().map(with_time).collect();
         let mut due: Vec<Open> = watched
             .iter()
@@ -115,7 +124,37 @@ async fn ask<I: Io>(
     };
     let request = ResolveTransactions(due.iter().map(entry).collect());
     let reply = shard.peers.call_controller(request).await?;
-    Ok((reply.resolutions, reply.owners))
+    let mut resolutions = reply.resolutions;
+    let mut partitions = Vec::new();
+    for (open, resolution) in due.iter().zip(&mut resolutions) {
+        if *resolution != Resolution::Unknown || !is_retired(shard, *open) {
+            continue;
+        }
+        let Some(partition) = shard.open_partition(open.key) else {
+            *resolution = Resolution::Open;
+            continue;
+        };
+        let producers = partition.log().producer_table();
+        let first_offset =
+            (producers.transaction_of(open.producer.id)).and_then(|it| it.first_offset);
+        let awaits_markers = shard.with_image(|it| !missed_markers::of(it, open.key).is_empty());
+        if awaits_markers || first_offset != Some(open.first_offset) {
+            *resolution = Resolution::Open;
+        } else if !producers.has_deleted_batches_of(open.producer.id) {
+            partitions.push((open.key.topic, open.key.partition as u32));
+        }
+    }
+    if !partitions.is_empty() {
+        let broker = shard.broker;
+        let report = ReportUnknownTransactions { broker, partitions };
+        shard.peers.call_controller(report).await?;
+    }
+    Ok((resolutions, reply.owners))
+}
+
+/// Whether the transaction may be from before a restore of the controllers.
+fn is_retired<I: Io>(shard: &Shard<I>, open: Open) -> bool {
+    shard.with_image(|image| open.producer.id < image.restore.retired_producers_end)
 }
 
 /// An admission makes the coordinator store the transaction. After a failure the next round reports it again.

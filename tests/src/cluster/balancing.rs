@@ -175,12 +175,14 @@ impl MoveChecks {
         {
             let key = (it.topic, it.partition);
             let distinct = BTreeSet::from_iter(&it.replicas).len();
+            let is_moving = ongoing.iter().any(|it| (it.topic, it.partition) == key);
+            let adds_one = it.reason == MoveReason::MissingReplica && !is_moving;
             assert_eq!(
                 distinct,
-                targets[&key].len(),
+                targets[&key].len() + usize::from(adds_one),
                 "{it:?} changes the replication factor"
             );
-            if ongoing.iter().any(|it| (it.topic, it.partition) == key) {
+            if is_moving {
                 let was_automatic = before.move_reason(it.topic, it.partition).is_some();
                 assert!(was_automatic, "{it:?} overrides an operator");
                 coverage.count(Effect::MoveRedirected);
@@ -189,6 +191,7 @@ impl MoveChecks {
                 MoveReason::DeadBroker => Effect::DeadReplicaReplaced,
                 MoveReason::Decommission => Effect::ReplicaDecommissioned,
                 MoveReason::Disk => Effect::DiskRelieved,
+                MoveReason::MissingReplica => Effect::MissingReplicaAdded,
                 MoveReason::Racks | MoveReason::Replicas | MoveReason::Leaders => {
                     Effect::LoadEvenedOut
                 }

@@ -111,6 +111,11 @@ pub enum Effect {
     LargestOwnerRefused,
     OldCommitRepeated,
     PackedIdEvicted,
+    ControllersRestored,
+    /// A restore had the marker of a transaction whose partition could not take it before.
+    StalledMarkerRestored,
+    UnknownTransactionReported,
+    MissingReplicaAdded,
     BackupRestored,
     /// The restored cluster's own backup was restored too.
     BackupRestoredTwice,

@@ -172,6 +172,8 @@ calls! {
     /// Linearizable.
     13 DescribeStorage -> StorageHealth, META, Level::RESOURCE_LIMITS;
     14 ChangeStorage(change: StorageChange) -> (), META, Level::RESOURCE_LIMITS;
+    /// Their leader is about to abort transactions from before a restore. At most `RESOLUTIONS_MAX` partitions.
+    150 ReportUnknownTransactions { broker: BrokerId, partitions: Vec<PartitionId> } -> (), META, Level::GUARDED_RESTORES;
 
     // The balancer.
 

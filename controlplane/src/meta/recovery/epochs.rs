@@ -2,7 +2,7 @@
 
 use super::log_start;
 use super::state::{leadership, valid_end, with_continuation};
-use crate::meta::{Change, brokers};
+use crate::meta::{Change, brokers, replica_state};
 use control_api::ids::{BrokerId, RegisteredBroker};
 use control_api::message::{ControlError, Response};
 use control_api::recovery::{EpochOutcome, EpochStart, Event, NewEpoch};
@@ -66,5 +66,6 @@ fn begin(change: &mut Change, broker: BrokerId, new: &NewEpoch) -> Option<EpochO
     log_start::note_new_epoch(&mut recovery, epoch, valid_end);
     let outcome = log_start::begun(&recovery);
     change.integrity.store_recovery(place, recovery);
+    replica_state::publish(change, place);
     Some(outcome)
 }

@@ -4,7 +4,7 @@
 //! when it begins its epoch, deletes up to there, and commits the offset again in its own epoch.
 
 use crate::meta::unpublished::Partition;
-use crate::meta::{Change, election, reassignment};
+use crate::meta::{Change, election, reassignment, replica_state};
 use control_api::ids::{BrokerId, LeaderEpoch};
 use control_api::message::{ControlError, Response};
 use control_api::recovery::{EpochOutcome, NewLogStart, RecoveryState};
@@ -33,6 +33,7 @@ fn commit(change: &mut Change, new: &NewLogStart) -> Result<(), ControlError> {
         offset: (recovery.log_start).map_or(new.offset, |it| it.offset.max(new.offset)),
     });
     change.integrity.store_recovery(place, recovery.clone());
+    replica_state::publish(change, place);
     if change.unpublished.moves.contains_key(&place) {
         let ended = reassignment::ended(change, place, partition);
         election::settle(change, place, ended);
