@@ -14,6 +14,7 @@ use control_api::ids::{BrokerId, Incarnation, Position, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage};
 use control_api::level::Level;
 use control_api::message::{ControlError, MetadataUpdate, Request, Response};
+use controlplane::backup_file::QuorumStates;
 use controlplane::command::{MetaCommand, OffsetsCommand, RegisteredBroker};
 use controlplane::handlers::{HandlerConfig, HandlerState, PageLimits};
 use controlplane::history::{History, Next};
@@ -162,12 +163,16 @@ impl ControlPlane {
 
     /// To be called before any broker starts.
     pub fn shrink_budgets(&mut self) {
-        let config = HandlerConfig {
-            memory_bytes: SMALL_MEMORY_BYTES,
-            ..HANDLER_CONFIG
-        };
-        self.handlers = Rc::new(HandlerState::new(config).expect("the metrics are valid"));
         self.has_small_budgets = true;
+        self.restart_handlers();
+    }
+
+    fn restart_handlers(&mut self) {
+        let mut config = HANDLER_CONFIG;
+        if self.has_small_budgets {
+            config.memory_bytes = SMALL_MEMORY_BYTES;
+        }
+        self.handlers = Rc::new(HandlerState::new(config).expect("the metrics are valid"));
     }
 
     pub fn image(&self) -> &MetadataImage {
@@ -298,6 +303,23 @@ impl ControlPlane {
         self.elect();
     }
 
+    /// New controllers take the place of these after `restore --metadata`, with the same faults.
+    pub fn take_over(&mut self, QuorumStates { meta, offsets }: QuorumStates) {
+        self.last = meta.image().position();
+        self.changes.clear();
+        self.digests = [(self.last, meta.digest())].into();
+        self.history.restart(self.last, self.last, meta.digest());
+        self.meta = meta;
+        self.offsets = offsets;
+        self.late.clear();
+        self.losses += 1;
+        self.restart_handlers();
+        self.set_available(true);
+        // This shows the restored state to the witness.
+        self.propose(&MetaCommand::RaiseFeatureLevel(self.meta.feature_level()));
+        self.changed.notify();
+    }
+
     pub fn is_available(&self) -> bool {
         self.available
     }
@@ -338,6 +360,7 @@ impl ControlPlane {
         }
         self.evictions += u64::from(backend::evict_ids(self, moment(now)));
         backend::expire_deleted_topics(self, moment(now));
+        backend::publish_stalled_markers(self, moment(now));
         if self.balances {
             backend::balance(self, moment(now));
         }

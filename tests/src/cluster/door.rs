@@ -28,7 +28,7 @@ use super::broker::DATA;
 use super::control::{ControlPlane, Way};
 use crate::sim::SimIo;
 
-const IMAGE: &str = "/data/metadata.image";
+pub(super) const IMAGE: &str = "/data/metadata.image";
 const FILE_BYTES_MAX: usize = 1 << 20;
 /// How long somebody is asked again who does not answer.
 const HEARTBEAT_MS_MAX: u64 = 600;

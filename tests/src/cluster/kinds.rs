@@ -50,9 +50,11 @@ pub enum Kind {
     VanishingDirectory,
     /// A topic is deleted under its clients, and undeleted after other faults.
     Undelete,
+    /// The controllers are lost, and restored from the brokers' metadata.
+    ControllerRestore,
 }
 
-const NAMES: [(Kind, &str); 24] = [
+const NAMES: [(Kind, &str); 25] = [
     (Kind::Retention, "retention"),
     (Kind::Recycling, "recycling"),
     (Kind::DeleteRecords, "delete-records"),
@@ -77,6 +79,7 @@ const NAMES: [(Kind, &str); 24] = [
     (Kind::WrongClock, "wrong-clock"),
     (Kind::VanishingDirectory, "vanishing-directory"),
     (Kind::Undelete, "undelete"),
+    (Kind::ControllerRestore, "controller-restore"),
 ];
 
 /// Recycling takes megabytes of records, so fewer seeds draw it.
@@ -90,6 +93,7 @@ const SHARES_ONE_IN: u64 = 3;
 const INCIDENT_ONE_IN: u64 = 4;
 const SMALL_BUDGETS_ONE_IN: u64 = 4;
 const BACKUP_ONE_IN: u64 = 5;
+const CONTROLLER_RESTORE_ONE_IN: u64 = 5;
 /// It doubles the brokers.
 const MIRROR_ONE_IN: u64 = 10;
 
@@ -157,6 +161,7 @@ impl Kinds {
             Kind::Incident => random.below(INCIDENT_ONE_IN) == 0,
             Kind::SmallBudgets => random.below(SMALL_BUDGETS_ONE_IN) == 0,
             Kind::Backup => random.below(BACKUP_ONE_IN) == 0,
+            Kind::ControllerRestore => random.below(CONTROLLER_RESTORE_ONE_IN) == 0,
             _ => random.coin(),
         };
         Kinds::of(&self.iter().filter(is_drawn).collect::<Vec<_>>())

@@ -12,6 +12,7 @@
 //!     │     ├── wrong_clock.rs, vanishing.rs  a clock that is off by weeks, directories that are removed
 //!     │     └── scenarios.rs, damage.rs  unclean elections, restored disks, flipped bits, missing files (kinds.rs says which)
 //!     ├── undeletion.rs  topics that are deleted under their clients, and come back
+//!     ├── controller_restore.rs  controllers that are lost, and restored from the brokers
 //!     ├── balancing.rs  decommissions and dead brokers, and what must hold of the balancer
 //!     ├── healing.rs   replacing a dead broker must not fill the other disks
 //!     ├── incident.rs  writes must succeed while partial_faults.rs last
@@ -33,6 +34,7 @@ pub mod checks;
 pub mod client;
 pub mod committed;
 pub mod control;
+pub mod controller_restore;
 pub mod coverage;
 pub mod customer;
 mod damage;

@@ -299,6 +299,10 @@ fn witness(cluster: &Cluster, work: &Rc<Work>) {
         if work.habits.kinds.has(Kind::Balancing) {
             moves.saw(command, response, state, &work.records.coverage);
         }
+        if let MetaCommand::RecordUnknownTransactions { partitions, .. } = command {
+            work.transactions.note_reported_loss(partitions);
+            (work.records.coverage).count(Effect::UnknownTransactionReported);
+        }
         service.saw(command, response, state);
         deleted.saw(command, response, state);
         tiers::saw(command, response, state);

@@ -1,6 +1,7 @@
 //! What goes wrong in a simulated cluster, one thing after the other. Some of it lasts for a while, so that troubles meet.
 
 use control_api::ids::BrokerId;
+use controlplane::offsets::OffsetsState;
 use dataplane::io::{Instant, Io};
 use dataplane::limits::SHARD_SILENT_MS_MAX;
 
@@ -13,10 +14,10 @@ use super::kinds::Kind;
 use super::losses::{Loss, Losses};
 use super::partial_faults::PartialFault;
 use super::run::start_some;
-use super::undeletion;
 use super::workload::{UNIQUE_PREFIX, Work};
 use super::wrong_clock::WrongClock;
 use super::{CLIENTS, Cluster, balancing, full_disk, host, keyed, scenarios, vanishing};
+use super::{controller_restore, undeletion};
 use crate::sim::{CrashKind, FileFault, SimIo};
 
 /// Brokers refuse records of more than an hour ahead.
@@ -86,6 +87,7 @@ pub struct Troubles {
     losses: Losses,
     pub(super) damage: Damage,
     wrong_clock: Option<WrongClock>,
+    offsets_backup: Option<OffsetsState>,
     /// What goes on, and until when.
     lasting: Vec<(Instant, Lasting)>,
 }
@@ -107,6 +109,9 @@ impl Troubles {
         let kinds = work.habits.kinds;
         if kinds.has(Kind::Restore) {
             self.take_backups(cluster);
+        }
+        if kinds.has(Kind::ControllerRestore) && cluster.draw(6) == 0 {
+            self.offsets_backup = Some(cluster.control.borrow().offsets.clone());
         }
         let is_fault = |kind: &Kind| {
             !matches!(
@@ -209,6 +214,11 @@ impl Troubles {
             // A late request to create a topic could take any other name meanwhile.
             Kind::Undelete if place.topic.starts_with(UNIQUE_PREFIX) => {
                 self.delete_for_a_while(cluster, work, &place);
+            }
+            // Restored controllers cannot tell which disks were lost.
+            Kind::ControllerRestore if self.nothing_is_lost(cluster, work) => {
+                let backup = self.offsets_backup.clone();
+                controller_restore::inject(cluster, work, backup, |it| self.end_due(it));
             }
             Kind::SilentConnection => silence(cluster, broker),
             Kind::Journal => {

@@ -34,6 +34,8 @@ mod missed_epoch;
 mod paused_leader;
 #[path = "cluster_simulated/recovery.rs"]
 mod recovery;
+#[path = "cluster_simulated/restored_controllers.rs"]
+mod restored_controllers;
 #[path = "cluster_simulated/retention.rs"]
 mod retention;
 #[path = "cluster_simulated/returning.rs"]

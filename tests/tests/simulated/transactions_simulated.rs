@@ -16,6 +16,8 @@ mod logs;
 mod offsets;
 #[path = "transactions_simulated/reservations.rs"]
 mod reservations;
+#[path = "transactions_simulated/restores.rs"]
+mod restores;
 #[path = "transactions_simulated/rig.rs"]
 mod rig;
 

@@ -10,12 +10,16 @@
 //!
 //! Evidence of a commit also fails unless the producer asked for one before it was fenced. Clients report nothing about a partition
 //! after an unclean election, which may lose records and markers. Transactions need not be serializable.
+//!
+//! A restore of the controllers may abort an earlier transaction only in a partition for which a
+//! loss was recorded before.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use control_api::ids::BrokerId;
+use control_api::transactions::PartitionId;
 
 use crate::cluster::by_id::Place;
 use crate::cluster::transactional::RecordId;
@@ -57,6 +61,12 @@ struct Model {
     consumers: BTreeMap<i64, usize>,
     /// The end of the input that committed transactions have consumed.
     position: i64,
+    /// The transactions below this number began before a restore of the controllers.
+    restored_from: usize,
+    /// The same for a restore that lost committed offsets.
+    offsets_from: usize,
+    /// The partitions with a reported loss, each with `restored_from` at that time.
+    reported: BTreeMap<PartitionId, usize>,
 }
 
 #[derive(Default)]
@@ -111,8 +121,28 @@ impl Transactions {
 
     pub fn tell(&self, transaction: usize, outcome: Outcome) {
         let mut model = self.0.borrow_mut();
+        // Restored controllers refuse the retry of a commit that may have succeeded.
+        if outcome == Outcome::Refused && transaction < model.restored_from {
+            return;
+        }
         model.transactions[transaction].told = Some(outcome);
         model.judge(transaction);
+    }
+
+    pub fn note_restore(&self, keeps_offsets: bool) {
+        let mut model = self.0.borrow_mut();
+        model.restored_from = model.transactions.len();
+        if !keeps_offsets {
+            model.offsets_from = model.transactions.len();
+            model.consumers.clear();
+            model.position = 0;
+        }
+    }
+
+    pub fn note_reported_loss(&self, partitions: &[PartitionId]) {
+        let mut model = self.0.borrow_mut();
+        let restored_from = model.restored_from;
+        (model.reported).extend(partitions.iter().map(|it| (*it, restored_from)));
     }
 
     /// A replica gave this to a `read_committed` consumer that fetched from an offset on.
@@ -132,7 +162,9 @@ impl Transactions {
         }
         for &(offset, id) in &read.skipped {
             model.store(place, id, offset);
-            model.hide(id.transaction, || at("listed an abort for", offset));
+            if !model.may_be_lost(place, id.transaction) {
+                model.hide(id.transaction, || at("listed an abort for", offset));
+            }
         }
         let mut absent = model.stored_in(place, from..read.next_offset);
         absent.retain(|it| !read.delivered.contains(it) && !read.skipped.contains(it));
@@ -164,6 +196,8 @@ impl Transactions {
 
     /// OffsetFetch returned the offset of this transaction. `at_least` is [`Transactions::position`] from before the request.
     pub fn note_position(&self, offset: i64, transaction: Option<usize>, at_least: i64) {
+        // A restore may have come during the request.
+        let at_least = at_least.min(self.position());
         assert!(
             offset >= at_least,
             "offsets disagree with output: the group is at {offset}, but the output for input up to {at_least} is committed"
@@ -233,7 +267,7 @@ impl Transactions {
                     && model.transactions[other.transaction].may_be_committed()
             });
             assert!(
-                is_superseded || !is_intact(place),
+                is_superseded || !is_intact(place) || model.may_be_lost(place, id.transaction),
                 "lost transaction: compaction removed {id:?} at {place}@{offset:?}, the last committed record of its key"
             );
         }
@@ -267,6 +301,11 @@ impl Transaction {
 impl Model {
     fn record(&self, id: RecordId) -> &Record {
         &self.transactions[id.transaction].records[id.index]
+    }
+
+    fn may_be_lost(&self, place: &Place, transaction: usize) -> bool {
+        let reported = self.reported.get(&(place.id, place.partition as u32));
+        reported.is_some_and(|restored_from| transaction < *restored_from)
     }
 
     fn store(&mut self, place: &Place, id: RecordId, offset: i64) {
@@ -318,7 +357,8 @@ impl Model {
             );
         }
         // Each transaction starts at a committed position, so two that overlap have the same start.
-        if let Some(input) = it.input.as_ref().filter(|_| it.is_committed()) {
+        let has_offsets = it.is_committed() && number >= self.offsets_from;
+        if let Some(input) = it.input.as_ref().filter(|_| has_offsets) {
             let first = *self.consumers.entry(input.start).or_insert(number);
             assert!(
                 first == number,

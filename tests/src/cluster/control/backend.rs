@@ -39,6 +39,10 @@ pub(super) fn expire_deleted_topics(control: &mut ControlPlane, now: Duration) {
     }
 }
 
+pub(super) fn publish_stalled_markers(control: &mut ControlPlane, now: Duration) {
+    complete(handlers(control, now).publish_stalled_markers()).expect("this controller leads");
+}
+
 /// Returns whether there were too many.
 pub(super) fn evict_ids(control: &mut ControlPlane, now: Duration) -> bool {
     let handlers = handlers(control, now);
