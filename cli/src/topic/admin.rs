@@ -193,7 +193,7 @@ pub(super) async fn delete(
     let mut failures = Vec::new();
     for name in topics {
         let status = if options.purge {
-            super::deleted::purge(client, name).await.map(|()| "purged")
+            super::purge::purge(client, name).await.map(|()| "purged")
         } else {
             client.delete_topic(name).await.map(|()| "deleted")
         };

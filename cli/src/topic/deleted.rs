@@ -1,11 +1,10 @@
-//! `millrace topic list --deleted`, `undelete` and `delete --purge`.
+//! `millrace topic list --deleted` and `undelete`.
 
 use crate::confirm::Confirmation;
 use crate::output::{Format, counted};
 use crate::target::Identity;
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
-use control_api::ids::TopicId;
 use controlplane::operator::{Table, format_time};
 use kafka_client::clock::now;
 use kafka_client::deleted_topics::DeletedTopic;
@@ -20,7 +19,7 @@ const POLL: Duration = Duration::from_millis(50);
 /// Brokers learn of a deletion at slightly different times.
 const LISTING_WAIT: Duration = Duration::from_secs(2);
 const FOLLOWER_WAIT: Duration = Duration::from_secs(5);
-/// For leaders to be elected, or files to be erased.
+/// For leaders to be elected.
 const RESULT_WAIT: Duration = Duration::from_secs(60);
 
 #[derive(Args)]
@@ -212,51 +211,6 @@ async fn wait_for_followers(client: &mut Client, name: &str) -> Result<()> {
             break;
         }
         monoio::time::sleep(POLL).await;
-    }
-    Ok(())
-}
-
-/// Deletes and erases the live topic of this name. Without one, it erases the deleted ones.
-pub(super) async fn purge(client: &mut Client, name: &str) -> Result<()> {
-    let metadata = client.metadata(Some(&[name])).await?;
-    let ids: Vec<String> = if let Some(id) = metadata.topic_ids.get(name) {
-        let mut earlier = read_all(client).await?;
-        earlier.retain(|it| it.is_named(name));
-        ensure!(
-            earlier.is_empty(),
-            "it is live, and deleted topics have the same name: {}; purge them by id first, or delete the live one first to purge all",
-            summarize(&earlier)
-        );
-        client.delete_topic(name).await?;
-        vec![TopicId(id.0).to_string()]
-    } else {
-        let all = read_all(client).await?.into_iter();
-        (all.filter(|it| it.is_named(name)).map(|it| it.topic.id)).collect()
-    };
-    if ids.is_empty() {
-        bail!("it does not exist, and is not among the deleted topics");
-    }
-    for id in ids {
-        erase(client, &id).await?;
-    }
-    Ok(())
-}
-
-async fn erase(client: &mut Client, id: &str) -> Result<()> {
-    let deadline = now() + RESULT_WAIT;
-    let mut is_purged = false;
-    for (broker, address) in client.metadata(Some(&[])).await?.brokers {
-        while !retry(async || client.has_erased(&address, id).await).await? {
-            if !is_purged && (client.deleted_topics(&address).await?.iter()).any(|it| it.id == id) {
-                client.purge_topic(&address, id).await?;
-                is_purged = true;
-            }
-            ensure!(
-                now() < deadline,
-                "it is deleted, but broker {broker} has not erased its files yet"
-            );
-            monoio::time::sleep(POLL).await;
-        }
     }
     Ok(())
 }

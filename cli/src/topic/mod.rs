@@ -16,6 +16,7 @@ mod printer;
 mod produce;
 mod producer;
 mod progress;
+mod purge;
 pub(crate) mod record_json;
 mod schemas;
 mod share_consumer;
