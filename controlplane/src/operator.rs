@@ -53,7 +53,7 @@ pub use status::ClusterStatus;
 pub use storage_health::losses;
 pub use table::Table;
 pub use tiering::restore_topic;
-pub use time::{format_time, parse_past_time, parse_restore_time, parse_time};
+pub use time::{describe_gap, format_time, parse_past_time, parse_restore_time, parse_time};
 pub use topic_restore::{TimeRestoreRequest, restore_topic_at};
 pub use topics::describe_topic;
 pub use users::{create_first_user, create_user, delete_user, list_users};

@@ -306,3 +306,22 @@ def test_a_replacement_is_not_erased_on_a_disk_that_is_short_of_space(s3, tmp_pa
             assert keys(site, "prices") == [list(range(20))]
     finally:
         subprocess.run(["umount", "--lazy", disk], check=True)
+
+
+def test_a_time_while_the_backup_was_paused_is_refused(site):
+    site.create_topic("orders", 1, [])
+    site.wait_for_backup()
+    site.configure("backup.interval.ms=0")
+    site.produce("orders", range(10))
+    # Longer than a round that had begun, and two intervals.
+    time.sleep(8)
+    paused = int(time.time() * 1000)
+    site.configure("backup.interval.ms=1000")
+    site.wait_for_backup()
+
+    nearest = r"gap of the backup's history; the nearest times that it has are \S+ and (\S+)"
+    assert re.search(nearest, refusal(site.restore_running("--dry-run", "--at", paused)))
+    after = re.search(nearest, refusal(restore(site, "orders", paused, "--replace", "--yes")))[1]
+    assert "restoring" not in topic_command(site, "list")
+    assert restore(site, "orders", after, "--as", "copy").returncode == 0
+    assert keys(site, "orders") == keys(site, "copy") == [list(range(10))]

@@ -121,8 +121,38 @@ pub struct EarlierTopic {
     pub configs: BTreeMap<String, String>,
     /// Whether some of its groups' offsets were lost, or exceed the controllers' limits.
     pub lacks_offsets: bool,
-    /// As in [`RestoredOffsets`]. They are dropped when the restore is completed.
+    /// As in [`RestoredOffsets`]. They are dropped when the restore is completed. Without a
+    /// snapshot, they are the times of [`EarlierTopic::gap`].
     pub ends: Vec<i64>,
+}
+
+/// The backup took no cut shortly before the requested time. Both of these times can be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the time is in a gap of the backup's history")]
+pub struct HistoryGap {
+    pub before_ms: i64,
+    /// `None` if no cut has followed.
+    pub after_ms: Option<i64>,
+}
+
+impl EarlierTopic {
+    /// Set if the load was refused, because its time is in a gap.
+    pub fn gap(&self) -> Option<HistoryGap> {
+        let before_ms = *self.ends.first().filter(|_| self.snapshot == 0)?;
+        Some(HistoryGap {
+            before_ms,
+            after_ms: self.ends.get(1).copied(),
+        })
+    }
+}
+
+impl From<HistoryGap> for EarlierTopic {
+    fn from(gap: HistoryGap) -> Self {
+        EarlierTopic {
+            ends: [gap.before_ms].into_iter().chain(gap.after_ms).collect(),
+            ..EarlierTopic::default()
+        }
+    }
 }
 
 /// Gives groups their offsets on a topic that is restored to an earlier time.

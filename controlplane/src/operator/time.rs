@@ -3,6 +3,7 @@
 //! A misread time rewinds a group or deletes a whole log, so the parser never guesses a unit.
 
 use chrono::{DateTime, Days, FixedOffset, Local, NaiveDate, NaiveTime, SecondsFormat, TimeZone};
+use control_api::backup::HistoryGap;
 use kafka_client::clock::wall_clock_ms;
 use process_support::parse::{self, MILLISECONDS};
 use std::ops::Range;
@@ -54,6 +55,15 @@ pub fn format_time(time_ms: i64) -> String {
     match DateTime::from_timestamp_millis(time_ms) {
         Some(time) => time.to_rfc3339_opts(SecondsFormat::AutoSi, true),
         None => time_ms.to_string(),
+    }
+}
+
+/// The refusal of a restore, with the times that `--at` accepts instead.
+pub fn describe_gap(gap: HistoryGap) -> String {
+    let before = format_time(gap.before_ms);
+    match gap.after_ms.map(format_time) {
+        Some(after) => format!("{gap}; the nearest times that it has are {before} and {after}"),
+        None => format!("{gap}; the last time that it has is {before}"),
     }
 }
 

@@ -6,7 +6,7 @@
 use super::answers::{Answer, Form};
 use super::backup::{self, LoadSource, size};
 use super::replacement::{check_replaceable, replace};
-use super::time::format_time;
+use super::time::{describe_gap, format_time};
 use super::waiting::{ASK_TIME_MAX, metadata, whole_metadata};
 use anyhow::{Context, anyhow, bail, ensure};
 use config_tables::backup::{BackupConfig, HISTORY_MS};
@@ -91,6 +91,9 @@ pub async fn restore_topic_at(
     let earlier = plan.earlier.as_ref().filter(|it| it.partitions > 0);
     let Some(earlier) = earlier else {
         discard(client, id).await?;
+        if let Some(gap) = plan.earlier.as_ref().and_then(EarlierTopic::gap) {
+            bail!(describe_gap(gap));
+        }
         bail!("the backup has no copy of it from that time; check when it was created");
     };
     let mut faults = find_faults(client, id, earlier).await?;
@@ -253,6 +256,10 @@ async fn begin(
         let from = LoadSource::Earlier { at_ms, partitions };
         let id = backup::begin_load(client, sources[0], name, from).await?;
         let plan = backup::await_plan(client, id, request.wait).await?;
+        if let Some(gap) = plan.earlier.as_ref().and_then(EarlierTopic::gap) {
+            discard(client, id).await?;
+            bail!(describe_gap(gap));
+        }
         let earlier = plan.earlier.map_or(0, |it| it.partitions as usize);
         if earlier == 0 && sources.len() > 1 {
             sources = &sources[1..];

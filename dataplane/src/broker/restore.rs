@@ -22,7 +22,7 @@ use crate::log::remote::snapshot::{
 };
 use crate::log::remote::store::corrupt;
 use crate::messages::catalog::{BackupNames, Catalog};
-use crate::messages::history::{self, Point};
+use crate::messages::history::{self, Found, Point, Surroundings};
 
 const REQUESTS_IN_FLIGHT: usize = 32;
 /// A running cluster makes a claim within two intervals and this.
@@ -166,17 +166,20 @@ impl Snapshot {
         };
         let read_history = async |point| match read_point(point).await {
             Err(error) if is_lost(&error) => Ok(None),
-            parts => parts.map(|it| it.catalog.map(|it| it.history)),
+            parts => parts.map(|it| Some(Surroundings::new(&it.stored.image, it.catalog?.history))),
         };
         let first = catalog
             .history
             .first()
             .context("its backup has no history")?;
-        let point = history::find(&catalog.history, at_ms, read_history).await?;
-        let point = point.ok_or(BeforeHistory {
-            start_ms: first.end_ms,
-            end_ms: catalog.cut_end_ms,
-        })?;
+        let point = match history::find(&catalog.history, at_ms, read_history).await? {
+            Found::Point(point) => point,
+            Found::Gap(gap) => bail!(gap),
+            Found::BeforeHistory => bail!(BeforeHistory {
+                start_ms: first.end_ms,
+                end_ms: catalog.cut_end_ms,
+            }),
+        };
         let mut parts = read_point(point).await?;
         // After a rotation of the secret, only the newer snapshots' users can be read.
         if let Some(secret) = secret

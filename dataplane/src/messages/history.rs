@@ -3,6 +3,9 @@
 //! The store keeps the snapshot of every cut since the first point. A catalog lists fewer of them
 //! the older they are, and each listed snapshot's own catalog lists those just before it.
 
+use config_tables::backup::BackupConfig;
+use control_api::backup::HistoryGap;
+use control_api::image::MetadataImage;
 use control_api::tiering::ObjectId;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -10,6 +13,9 @@ use crate::log::remote::snapshot::SnapshotId;
 
 /// Two listed points are at most this fraction of their age apart.
 const SPACING_DIVISOR: u64 = 8;
+/// A cut stands for the times up to two intervals and this much after it. A round that is taken
+/// again is a second late.
+const LATENESS_MS_MAX: u64 = 2_000;
 
 /// A stored snapshot with a cut of its own.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,33 +62,86 @@ pub(crate) fn expire(points: &mut Vec<Point>, start_ms: i64, is_paused: bool) {
     }
 }
 
-/// The last cut that ended by `at_ms`. `read` returns the points in a snapshot's catalog, or `None`
-/// if that snapshot is lost.
+/// What [`find`] needs of a point's snapshot.
+pub(crate) struct Surroundings {
+    /// Those of its catalog.
+    pub(crate) points: Vec<Point>,
+    pub(crate) interval_ms: u64,
+}
+
+impl Surroundings {
+    pub(crate) fn new(image: &MetadataImage, points: Vec<Point>) -> Self {
+        let config = BackupConfig::resolve(image.broker_configs.get(&None));
+        Surroundings {
+            points,
+            interval_ms: config.interval_ms.unwrap_or(0),
+        }
+    }
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Found {
+    Point(Point),
+    Gap(HistoryGap),
+    BeforeHistory,
+}
+
+/// The last cut that ended by `at_ms`, unless that is too old to stand for the time. `read` returns
+/// `None` if a snapshot is lost.
 pub(crate) async fn find<E, F>(
     points: &[Point],
     at_ms: i64,
     read: impl Fn(Point) -> F,
-) -> Result<Option<Point>, E>
+) -> Result<Found, E>
 where
-    F: Future<Output = Result<Option<Vec<Point>>, E>>,
+    F: Future<Output = Result<Option<Surroundings>, E>>,
+{
+    let Some((before, after)) = find_neighbours(points, at_ms, &read).await? else {
+        return Ok(Found::BeforeHistory);
+    };
+    let lateness_ms = at_ms.abs_diff(before.end_ms);
+    if lateness_ms <= LATENESS_MS_MAX {
+        return Ok(Found::Point(before));
+    }
+    // Nothing says when the interval was changed between two cuts, so the shorter one counts.
+    for point in [before].into_iter().chain(after) {
+        let interval_ms = read(point).await?.map(|it| it.interval_ms);
+        if interval_ms.is_some_and(|it| lateness_ms - LATENESS_MS_MAX > it.saturating_mul(2)) {
+            return Ok(Found::Gap(HistoryGap {
+                before_ms: before.end_ms,
+                after_ms: after.map(|it| it.end_ms),
+            }));
+        }
+    }
+    Ok(Found::Point(before))
+}
+
+/// The last cut that ended by `at_ms`, and the next one.
+async fn find_neighbours<E, F>(
+    points: &[Point],
+    at_ms: i64,
+    read: impl Fn(Point) -> F,
+) -> Result<Option<(Point, Option<Point>)>, E>
+where
+    F: Future<Output = Result<Option<Surroundings>, E>>,
 {
     let mut points = points.to_vec();
-    let mut found = None;
+    let mut next = None;
     while let Some(index) = points.iter().rposition(|it| it.end_ms <= at_ms) {
         let before = points[index];
-        found = Some(before);
         let Some(after) = points.get(index + 1).copied() else {
-            break;
+            return Ok(Some((before, next)));
         };
+        next = Some(after);
         let between = before.snapshot.sequence + 1..after.snapshot.sequence;
         if between.is_empty() {
-            break;
+            return Ok(Some((before, next)));
         }
-        points = read(after).await?.unwrap_or_default();
+        points = read(after).await?.map_or_else(Vec::new, |it| it.points);
         points.retain(|it| between.contains(&it.snapshot.sequence));
         points.insert(0, before);
     }
-    Ok(found)
+    Ok(None)
 }
 
 #[cfg(test)]
@@ -127,16 +186,45 @@ mod tests {
             let reads = Cell::new(0);
             let read = |it: Point| {
                 reads.update(|count| count + 1);
-                ready(Ok::<_, Infallible>(
-                    catalogs.get(&it.snapshot.sequence).cloned(),
-                ))
+                ready(Ok::<_, Infallible>(Some(Surroundings {
+                    points: catalogs[&it.snapshot.sequence].clone(),
+                    interval_ms: INTERVAL_MS.unsigned_abs(),
+                })))
             };
             let found = futures::executor::block_on(find(&points, at_ms, read)).unwrap();
             let mut all = cuts.iter().map(|it| point(*it));
-            let expected = all.rfind(|it| it.end_ms <= at_ms);
-            assert_eq!(found, expected.filter(|_| at_ms >= points[0].end_ms));
-            assert!(reads.get() <= 5, "{at_ms}: {reads:?}");
+            let expected = match all.rfind(|it| it.end_ms <= at_ms) {
+                _ if at_ms < points[0].end_ms => Found::BeforeHistory,
+                Some(last) if at_ms - last.end_ms <= 42_000 => Found::Point(last),
+                _ => Found::Gap(HistoryGap {
+                    before_ms: point(6_999).end_ms,
+                    after_ms: Some(point(7_300).end_ms),
+                }),
+            };
+            assert_eq!(found, expected);
+            assert!(reads.get() <= 7, "{at_ms}: {reads:?}");
         }
+    }
+
+    #[test]
+    fn the_shorter_of_two_intervals_decides_what_is_a_gap() {
+        let points = [point(1), point(2)];
+        let is_gap = |intervals_ms: [u64; 2], at_ms| {
+            let read = |it: Point| {
+                ready(Ok::<_, Infallible>(Some(Surroundings {
+                    points: Vec::new(),
+                    interval_ms: intervals_ms[usize::from(it == points[1])],
+                })))
+            };
+            let found = futures::executor::block_on(find(&points, at_ms, read)).unwrap();
+            matches!(found, Found::Gap(_))
+        };
+        let between_ms = points[0].end_ms + 10_000;
+        assert!(!is_gap([20_000, 20_000], between_ms));
+        assert!(is_gap([1_000, 20_000], between_ms));
+        assert!(is_gap([20_000, 1_000], between_ms));
+        assert!(!is_gap([1_000, 1_000], points[1].end_ms));
+        assert!(is_gap([20_000, 20_000], points[1].end_ms + 60_000));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use crate::io::Io;
 use crate::io::objects::StoreError;
 use crate::log::remote::snapshot::{StoredImage, decode_page};
 use crate::messages::catalog::{Catalog, Entry, Load};
-use crate::messages::history::{self, Point};
+use crate::messages::history::{self, Found, Point, Surroundings};
 use crate::shard::backup_port::backup_config;
 use crate::shard::task_state::TieringContext;
 
@@ -102,11 +102,16 @@ pub(super) async fn plan_load<I: Io>(
     };
     let read_points = async |point| {
         let earlier = read(context, point).await?;
-        Ok::<_, StoreError>(earlier.map(|it| it.catalog.history))
+        Ok::<_, StoreError>(earlier.map(|it| Surroundings::new(&it.image, it.catalog.history)))
     };
     let at_ms = wanted.at_ms.unwrap_or(i64::MAX);
-    let Some(point) = history::find(points, at_ms, read_points).await? else {
-        return Ok(load);
+    let point = match history::find(points, at_ms, read_points).await? {
+        Found::Point(point) => point,
+        Found::Gap(gap) => {
+            load.earlier = Some(gap.into());
+            return Ok(load);
+        }
+        Found::BeforeHistory => return Ok(load),
     };
     let Some(earlier) = read(context, point).await? else {
         return Ok(load);
