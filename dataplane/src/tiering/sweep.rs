@@ -195,16 +195,30 @@ impl<I: Io> Sweeper<I> {
     }
 }
 
-/// Deletes the directories that neither `oldest` nor the current metadata has, and whose
-/// generation both have passed. Those of a topic that `is_kept` stay.
+/// Deletes the directories that [`dead_directories`] finds.
 pub(super) async fn sweep_directories<I: Io>(
     context: &TieringContext<I>,
     garbage: &Garbage<I>,
     oldest: &MetadataImage,
     is_kept: impl Fn(TopicId) -> bool,
 ) -> Result<(), StoreError> {
-    let store = &context.partitions.remote.store;
     let registration = context.metadata.registration();
+    for directory in dead_directories(context, oldest, is_kept).await? {
+        let names = list_dead_directory(&context.partitions.remote, &directory).await?;
+        if registration == context.metadata.registration() {
+            garbage.add(names);
+        }
+    }
+    Ok(())
+}
+
+/// The directories that neither `oldest` nor the current metadata has, and whose generation both
+/// have passed, except those of a topic that `is_kept`.
+pub(super) async fn dead_directories<I: Io>(
+    context: &TieringContext<I>,
+    oldest: &MetadataImage,
+    is_kept: impl Fn(TopicId) -> bool,
+) -> Result<Vec<Directory>, StoreError> {
     let image = context.image();
     let cluster = &image.cluster_id;
     let index = image.index.min(oldest.index);
@@ -214,23 +228,38 @@ pub(super) async fn sweep_directories<I: Io>(
         live.insert((remote.generation, remote.origin, partition));
         pace.step().await;
     }
-    for name in store.list(cluster.clone()).await? {
+    let mut dead = Vec::new();
+    for name in context
+        .partitions
+        .remote
+        .store
+        .list(cluster.clone())
+        .await?
+    {
         pace.step().await;
         let is_dead = |it: &(u64, _, _)| index >= it.0 && !live.contains(it) && !is_kept(it.1);
-        let Some((generation, topic, partition)) = Directory::parse(&name).filter(is_dead) else {
-            continue;
-        };
-        let directory = Directory::new(cluster, generation, topic, partition);
-        let names = store.list(directory.name()).await?;
-        let mut objects = Vec::from_iter(names.iter().filter_map(|it| parse_object(it)));
-        // Manifests go first, so that none lists a missing object.
-        objects.sort_by_key(|(_, kind)| *kind == Kind::Data);
-        let names = objects
-            .iter()
-            .map(|(id, kind)| directory.object(*id, *kind));
-        if registration == context.metadata.registration() {
-            garbage.add(names.collect());
+        if let Some((generation, topic, partition)) = Directory::parse(&name).filter(is_dead) {
+            dead.push(Directory::new(cluster, generation, topic, partition));
         }
     }
-    Ok(())
+    Ok(dead)
+}
+
+/// Returns its objects, and removes an empty one. Some stores would otherwise list it for ever.
+pub(super) async fn list_dead_directory<I: Io>(
+    tier: &RemoteTier<I>,
+    directory: &Directory,
+) -> Result<Vec<String>, StoreError> {
+    let names = tier.store.list(directory.name()).await?;
+    if names.is_empty() {
+        // The store logs and counts a failure, which must not keep other directories' objects.
+        let _ = tier.store.remove_directory(directory.name()).await;
+    }
+    let mut objects = Vec::from_iter(names.iter().filter_map(|it| parse_object(it)));
+    // Manifests go first, so that none lists a missing object.
+    objects.sort_by_key(|(_, kind)| *kind == Kind::Data);
+    let names = objects
+        .iter()
+        .map(|(id, kind)| directory.object(*id, *kind));
+    Ok(names.collect())
 }

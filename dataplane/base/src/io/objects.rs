@@ -5,6 +5,7 @@ mod buffers;
 pub mod client;
 pub mod keys;
 mod large_file;
+mod leftovers;
 mod mounted;
 mod transport;
 
@@ -94,6 +95,15 @@ pub trait ObjectStore {
     fn list(&self, directory: String) -> StoreFuture<Vec<String>>;
     /// A missing object is no error.
     fn delete(&self, names: Vec<String>) -> StoreFuture<()>;
+    /// Removes a directory without objects, in a store where it would otherwise stay.
+    fn remove_directory(&self, _directory: String) -> StoreFuture<()> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+    /// Removes what interrupted uploads have left, which no listing shows. Those whose last part
+    /// is not below `end` may still run, and stay.
+    fn remove_unfinished(&self, _directory: String, _end: String) -> StoreFuture<()> {
+        Box::pin(std::future::ready(Ok(())))
+    }
     /// Whether a request fails by itself when the store is silent. Otherwise the caller limits its
     /// whole time.
     fn detects_silence(&self) -> bool {

@@ -16,14 +16,13 @@ use super::expiry::{Expiry, Manifests, without_kept};
 use super::history::{self, Earlier};
 use crate::io::objects::{Cause, StoreError};
 use crate::io::{Instant, Io};
-use crate::log::remote::format::parse_object;
 use crate::log::remote::snapshot::OWNER;
 use crate::messages::catalog::{BackupNames, Catalog, GENERATION_RANDOM_BITS, Listed, LogCopy};
 use crate::shard::backup_port::backup_config;
 use crate::shard::task_state::TieringContext;
 use crate::task::pace::Pace;
 use crate::tiering::garbage::Garbage;
-use crate::tiering::sweep::{find_dead_objects, sweep_directories};
+use crate::tiering::sweep::{find_dead_objects, list_dead_directory, sweep_directories};
 
 /// Each sweep also looks for the orphans of failed uploads in this many partitions' directories.
 const LIVE_DIRECTORIES_PER_SWEEP: usize = 8;
@@ -93,7 +92,6 @@ impl<I: Io> Sweep<I> {
 
     async fn run(&self, catalog: &Catalog, sequence: u64) -> Result<(), StoreError> {
         let context = &self.context;
-        let store = &context.partitions.remote.store;
         let names = context.with_image(|image| BackupNames::new(&image.cluster_id));
         let registration = context.metadata.registration();
         let restoring = context.with_image(backup_config).restore_sequence;
@@ -143,11 +141,7 @@ impl<I: Io> Sweep<I> {
                     || is_erased(generation >> GENERATION_RANDOM_BITS, partition.0) =>
                 {
                     let directory = names.base_directory(generation, partition);
-                    let objects = store.list(directory.name()).await?;
-                    let objects = objects.iter().filter_map(|it| parse_object(it));
-                    objects
-                        .map(|(id, kind)| directory.object(id, kind))
-                        .collect()
+                    list_dead_directory(&context.partitions.remote, &directory).await?
                 }
                 Listed::Shared(_)
                 | Listed::Plan(_)

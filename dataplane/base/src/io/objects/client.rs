@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use super::bucket::{Bucket, failed};
 use super::buffers::BlockBuffers;
-use super::{Cause, Encode, ObjectStore, StoreError, StoreFuture, large_file, mounted};
+use super::{Cause, Encode, ObjectStore, StoreError, StoreFuture, large_file, leftovers, mounted};
 use crate::io::{Buffer, Slice};
 
 /// No object that a broker writes is so large.
@@ -194,6 +194,23 @@ impl StoreClient {
         })
     }
 
+    /// Runs `remove` on this directory of a directory store.
+    fn run_removal(
+        &self,
+        root: PathBuf,
+        directory: String,
+        remove: impl FnOnce(&std::path::Path) -> io::Result<()> + Send + 'static,
+    ) -> StoreFuture<()> {
+        self.run(async move {
+            is_in_directory(Some(&root), &directory).await?;
+            let path = root.join(&directory);
+            let removed = tokio::task::spawn_blocking(move || remove(&path)).await;
+            let removed = removed.unwrap_or_else(|error| Err(io::Error::other(error)));
+            removed
+                .map_err(|it| Cause::Unavailable.error(format!("cannot clear {directory}: {it}")))
+        })
+    }
+
     /// Dropping the returned future cancels the request.
     fn run<T: Send + 'static>(
         &self,
@@ -353,6 +370,23 @@ impl ObjectStore for StoreClient {
                 failures.extend(failure.filter(|it| it.cause != Cause::NotFound));
             }
             failures.pop().map_or(Ok(()), Err)
+        })
+    }
+
+    fn remove_directory(&self, directory: String) -> StoreFuture<()> {
+        match self.directory.clone() {
+            Some(root) => self.run_removal(root, directory, leftovers::remove_directory),
+            // In an Azure account with a hierarchical namespace, it is an object of its own.
+            None => self.delete(vec![directory]),
+        }
+    }
+
+    fn remove_unfinished(&self, directory: String, end: String) -> StoreFuture<()> {
+        let Some(root) = self.directory.clone() else {
+            return Box::pin(future::ok(()));
+        };
+        self.run_removal(root, directory, move |path| {
+            leftovers::remove_unfinished(path, |name| name < end.as_str())
         })
     }
 }

@@ -195,6 +195,26 @@ impl<I: Io> Store<I> {
         Ok(())
     }
 
+    /// See [`ObjectStore::remove_directory`].
+    pub async fn remove_directory(&self, directory: String) -> Result<(), StoreError> {
+        self.send("delete", TIMEOUT_MS, |store| {
+            store.remove_directory(directory)
+        })
+        .await
+    }
+
+    /// See [`ObjectStore::remove_unfinished`].
+    pub async fn remove_unfinished(
+        &self,
+        directory: String,
+        end: String,
+    ) -> Result<(), StoreError> {
+        self.send("delete", TIMEOUT_MS, |store| {
+            store.remove_unfinished(directory, end)
+        })
+        .await
+    }
+
     async fn send<T>(
         &self,
         operation: &'static str,
