@@ -22,6 +22,7 @@
 mod growth;
 mod mapping;
 mod tmpfs;
+mod wiping;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -30,7 +31,7 @@ use std::fs::File;
 use std::io;
 use std::ops::{Deref, Range};
 use std::ptr::{self, NonNull};
-use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU64, AtomicUsize, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU8, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use crossbeam_queue::ArrayQueue;
@@ -100,6 +101,7 @@ impl Pool {
             buffer_bytes,
             notes,
             buffers,
+            contents: wiping::initial_contents(permanent, count),
             permanent,
             absent: Mutex::new((permanent..count).collect()),
             free,
@@ -118,10 +120,12 @@ impl Pool {
         memory.pool.store(pool, Ordering::Relaxed);
         memory.handles.store(1, Ordering::Relaxed);
         self.0.forget_notes(index);
-        Some(Buffer {
+        let mut buffer = Buffer {
             memory: Handle(NonNull::from(memory)),
             len: 0,
-        })
+        };
+        buffer.wipe_spare();
+        Some(buffer)
     }
 
     /// What another process would find at a position of the pool's file, for simulations of one.
@@ -175,6 +179,8 @@ struct PoolShared {
     /// Of each buffer.
     notes: usize,
     buffers: Box<[Memory]>,
+    /// For each buffer, one of the states in `wiping.rs`.
+    contents: Box<[AtomicU8]>,
     /// So many of the first buffers always have memory.
     permanent: usize,
     /// Those that have none now. Who takes or returns a buffer never locks this.
@@ -290,13 +296,14 @@ impl Buffer {
     /// What its user notes beside it; none where nothing outlives the process.
     #[inline]
     pub fn notes(&self) -> &[AtomicU64] {
-        let pool = self.memory.pool.load(Ordering::Relaxed);
-        if pool.is_null() {
-            return &[];
-        }
+        self.pool()
+            .map_or(&[], |pool| pool.notes_of(self.memory.index))
+    }
+
+    #[inline]
+    fn pool(&self) -> Option<&PoolShared> {
         // SAFETY: a buffer in use holds its pool.
-        let pool = unsafe { &*pool };
-        pool.notes_of(self.memory.index)
+        unsafe { self.memory.pool.load(Ordering::Relaxed).as_ref() }
     }
 
     /// A shared view of frozen bytes.

@@ -207,6 +207,8 @@ pub trait Io: Clone + 'static {
 
     /// An empty pooled, registered buffer of [`Io::buffer_bytes`], or `None` while all are in use.
     fn take_buffer(&self) -> Option<Buffer>;
+    /// The pool that [`Io::take_buffer`] takes from.
+    fn buffer_pool(&self) -> &Pool;
     /// Waits until a pooled buffer is free.
     fn wait_buffer(&self) -> impl Future<Output = Buffer>;
     /// Capacity of a pooled buffer; a multiple of `BLOCK_BYTES`.

@@ -168,6 +168,10 @@ impl Io for RingIo {
         self.ring.sleep_until(deadline.0).await;
     }
 
+    fn buffer_pool(&self) -> &super::Pool {
+        self.ring.pool()
+    }
+
     fn take_buffer(&self) -> Option<Buffer> {
         self.ring.pool().take()
     }

@@ -61,6 +61,7 @@ mod state;
 mod transactions;
 mod truncate;
 mod types;
+mod wipe;
 mod write;
 
 pub use self::append::Appender;

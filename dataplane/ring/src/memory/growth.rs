@@ -6,10 +6,12 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};
 
 use super::Pool;
 use super::mapping::HUGE_PAGE_BYTES;
+use super::wiping::{ABSENT, CURRENT};
 
 impl Pool {
     /// Buffers that it has beyond [`Pool::count`].
@@ -35,6 +37,7 @@ impl Pool {
             }
             for index in row {
                 absent.remove(&index);
+                pool.contents[index].store(CURRENT, Ordering::Relaxed);
                 pool.set_free(index);
             }
         }
@@ -53,6 +56,7 @@ impl Pool {
             pool.forget_notes(index);
             // SAFETY: it was free and is out of the queue, so nobody has a handle of it or can get one.
             unsafe { pool.mapping.discard(self.bytes_of(&(index..index + 1))) }?;
+            pool.contents[index].store(ABSENT, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -69,7 +73,6 @@ impl Pool {
 #[cfg(all(test, not(miri)))]
 mod tests {
     use std::os::unix::fs::{FileExt, MetadataExt};
-    use std::sync::atomic::Ordering;
 
     use super::*;
     use crate::PoolFile;

@@ -337,6 +337,10 @@ impl Io for SimIo {
         }
     }
 
+    fn buffer_pool(&self) -> &Pool {
+        &self.0.buffers
+    }
+
     fn take_buffer(&self) -> Option<Buffer> {
         self.0.buffers.take()
     }

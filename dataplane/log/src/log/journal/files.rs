@@ -261,6 +261,13 @@ async fn write_blocks<I: Io>(io: &I, file: &I::File, at: usize, bytes: &[u8]) ->
     .await
 }
 
+/// Removes the file that an earlier process has left. It must have been replayed.
+pub(super) async fn remove<I: Io>(io: &I, config: &JournalConfig) -> io::Result<()> {
+    remove_marker(io, &config.data, &config.marker_path()).await?;
+    ignore_missing(io.remove_file(&config.path()).await)?;
+    ignore_missing(io.sync_directory(&config.directory).await)
+}
+
 /// From now on no process reads the marker's journal.
 pub(crate) async fn remove_marker<I: Io>(io: &I, data: &Path, marker: &Path) -> io::Result<()> {
     ignore_missing(io.remove_file(&backup_path(marker)).await)?;

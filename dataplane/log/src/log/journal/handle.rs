@@ -52,6 +52,9 @@ pub struct Journal {
     is_wanted: Cell<bool>,
     /// Wakes the task that extends the file.
     pub(super) resized: Event,
+    pub(super) is_wipe_wanted: Cell<bool>,
+    /// Wakes the task that wipes the file.
+    pub(super) wipe_wanted: Event,
     pub(super) saturation: RefCell<Saturation>,
     pub(super) users: RefCell<Vec<Weak<dyn JournalUser>>>,
     /// Closed logs with entries that could not be voided, and the last of those. `None`: they stay for the next process.
@@ -155,7 +158,33 @@ impl Journal {
             self.written.notify();
             self.has_work.notify();
             self.resized.notify();
+            self.wipe_wanted.notify();
         }
+    }
+
+    /// Waits until the file has no entry from before this call, nor one of an earlier process.
+    pub(crate) async fn wipe(&self) {
+        self.is_wipe_wanted.set(self.config.get().is_some());
+        self.wipe_wanted.notify();
+        self.changed.notify();
+        self.until(|| !self.is_wipe_wanted.get()).await;
+    }
+
+    pub(super) fn end_wipe(&self) {
+        self.is_wipe_wanted.set(false);
+        self.changed.notify();
+    }
+
+    pub(crate) fn wipe_stale_buffers(&self) {
+        self.ring
+            .borrow_mut()
+            .iter_mut()
+            .for_each(Ring::wipe_stale_buffers);
+    }
+
+    /// False with `--journal-dir none`.
+    pub fn is_configured(&self) -> bool {
+        self.config.get().is_some()
     }
 
     pub(super) fn ring(&self) -> Ref<'_, Ring> {

@@ -76,6 +76,8 @@ pub(super) struct Pins {
     /// Write-backs that are due.
     credit: f64,
     next_aged: Instant,
+    /// The logs with an earlier entry do not wait for their turn.
+    hurried_before: u64,
 }
 
 impl Pins {
@@ -149,6 +151,10 @@ impl Pins {
         self.credit = waiting.min(self.credit + waiting * fraction / 0.75);
     }
 
+    pub(super) fn hurry_before(&mut self, entry: u64) {
+        self.hurried_before = entry;
+    }
+
     /// Whether the steady rate lets another write-back begin.
     pub(super) fn has_turn(&self) -> bool {
         self.credit >= 1.0 && self.writing < WRITE_BACKS_CALM_MAX
@@ -163,7 +169,8 @@ impl Pins {
         loop {
             let pin = self.waiting.front()?;
             if pin.phase.get() != Phase::Released {
-                let is_urgent = pin.head < urgent_before && self.writing < WRITE_BACKS_MAX;
+                let is_urgent = pin.head < urgent_before && self.writing < WRITE_BACKS_MAX
+                    || pin.entry < self.hurried_before && self.writing < WRITE_BACKS_CALM_MAX;
                 if !is_urgent && !self.has_turn() && self.aged_at().is_none_or(|due| now < due) {
                     return None;
                 }

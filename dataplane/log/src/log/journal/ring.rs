@@ -1,6 +1,6 @@
 //! The live part of the journal: a queue of buffers, each the image of one slot of the file. It does no I/O.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -18,6 +18,10 @@ pub(super) struct Ring {
     seed: u32,
     /// The slots of the file that are not live, in the order of their use.
     free: VecDeque<usize>,
+    /// The free slot that is being overwritten with zeros, and must not be used meanwhile.
+    wiping: Option<usize>,
+    /// The slots that were begun before this head take no further entries.
+    sealed_head: u64,
     /// How many buffers it may hold.
     buffers_max: usize,
     /// While more slots are live than that allows: how many voids may use.
@@ -64,6 +68,8 @@ impl Ring {
             header,
             seed: seed(header.salt),
             free: (0..capacity).collect(),
+            wiping: None,
+            sealed_head: 0,
             buffers_max: capacity,
             draining_slots: 0,
             name,
@@ -138,12 +144,45 @@ impl Ring {
         self.slots
             .back()
             .is_some_and(|slot| slot.buffer.remaining() >= bytes)
+            && self.head() > self.sealed_head
     }
 
     /// Whether an entry can be added without using more than `slots_max` slots.
     #[inline]
     pub(super) fn has_space(&self, bytes: usize, slots_max: usize) -> bool {
-        self.slots.len() + usize::from(!self.fits(bytes)) <= slots_max
+        let needed = usize::from(!self.fits(bytes));
+        self.slots.len() + needed <= slots_max
+            && self.free.len() >= needed + usize::from(self.wiping.is_some())
+    }
+
+    /// The next entry begins a new slot, so the present ones can be reclaimed. Returns its number.
+    pub(super) fn seal(&mut self) -> u64 {
+        self.sealed_head = self.head();
+        self.next_entry
+    }
+
+    pub(super) fn has_sealed_slots(&self) -> bool {
+        self.first_slot < self.sealed_head
+    }
+
+    /// Reserves the one of these slots that is free and would be used last, until
+    /// [`Ring::end_wipe`]. Returns it with its position in the file.
+    pub(super) fn begin_wipe(&mut self, slots: &BTreeSet<usize>) -> Option<(usize, FilePosition)> {
+        assert!(self.wiping.is_none(), "one slot is wiped at a time");
+        self.wiping = self.free.iter().copied().rfind(|it| slots.contains(it));
+        let position = |slot| FilePosition((BLOCK_BYTES + slot * self.header.slot_bytes) as u64);
+        self.wiping.map(|slot| (slot, position(slot)))
+    }
+
+    pub(super) fn end_wipe(&mut self) {
+        self.wiping = None;
+    }
+
+    /// Only slots that were begun after the last seal may keep their entries.
+    pub(super) fn wipe_stale_buffers(&mut self) {
+        let sealed = self.index_of(self.sealed_head);
+        let slots = self.slots.iter_mut().skip(sealed);
+        slots.for_each(|slot| slot.buffer.wipe_spare());
     }
 
     /// Returns the entry's number and its batch. `fresh` is called if a slot has to be begun.
@@ -156,7 +195,8 @@ impl Ring {
         fresh: impl FnOnce() -> Buffer,
     ) -> (u64, Slice) {
         if !self.fits(entry_bytes(place.log, bytes)) {
-            let in_file = (self.free.pop_front()).expect("the journal should have a free slot");
+            let skipped = usize::from(self.free.front() == self.wiping.as_ref());
+            let in_file = (self.free.remove(skipped)).expect("the journal should have a free slot");
             let buffer = fresh();
             debug_assert!(buffer.is_empty(), "a slot must start empty");
             debug_assert!(

@@ -1,6 +1,7 @@
 //! The tasks of a shard's journal. One writes entries, one starts write-backs and reclaims the space that they free, and one extends the file.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::io;
 use std::pin::pin;
 use std::rc::{Rc, Weak};
@@ -8,7 +9,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::io::{BLOCK_BYTES, Instant, Io, WriteDurability, prefetch};
+use crate::io::{BLOCK_BYTES, Buffer, Instant, Io, WriteDurability, prefetch};
 use crate::log::io_watch::Operation;
 use crate::log::journal::device::JournalDevice;
 use crate::log::journal::files::{self, JournalConfig, JournalFiles};
@@ -59,6 +60,8 @@ pub fn start<I: Io>(io: &I, shared: &Rc<LogShared>, config: JournalConfig) {
         tasks.io.spawn(async move { maintenance.maintain().await });
         let check = Rc::clone(&tasks);
         tasks.io.spawn(async move { check.check_file().await });
+        let wiping = Rc::clone(&tasks);
+        tasks.io.spawn(async move { wiping.serve_wipes().await });
         if tasks.files.can_grow() {
             let growth = Rc::clone(&tasks);
             tasks.io.spawn(async move { growth.grow(&config).await });
@@ -89,11 +92,25 @@ async fn prepare<I: Io>(
 ) -> Option<JournalFiles<I>> {
     let journal = &shared.journal;
     let is_closed = || journal.mode.get() == Mode::Closed;
-    journal
-        .until(|| journal.should_be_prepared() || is_closed())
-        .await;
     let mut has_warned = false;
-    while !is_closed() {
+    loop {
+        let has_work = || journal.should_be_prepared() || journal.is_wipe_wanted.get();
+        journal.until(|| has_work() || is_closed()).await;
+        if is_closed() {
+            return None;
+        }
+        if journal.is_wipe_wanted.get() {
+            match files::remove(io, config).await {
+                Ok(()) => journal.end_wipe(),
+                Err(error) => {
+                    tracing::warn!(file = %config.path().display(), %error, "cannot remove the journal for a purge; retrying");
+                    io.sleep_until(io.now().after_ms(PREPARE_RETRY_MS)).await;
+                }
+            }
+        }
+        if !journal.should_be_prepared() {
+            continue;
+        }
         match files::prepare(io, config, journal.is_backup_allowed.get()).await {
             Ok((files, header)) => {
                 let name = shared.name_of(&config.marker_path());
@@ -111,7 +128,6 @@ async fn prepare<I: Io>(
         }
         io.sleep_until(io.now().after_ms(PREPARE_RETRY_MS)).await;
     }
-    None
 }
 
 struct Tasks<I: Io> {
@@ -411,6 +427,64 @@ impl<I: Io> Tasks<I> {
             }
             let retry = self.io.now().after_ms(PREPARE_RETRY_MS);
             self.io.sleep_until(retry).await;
+        }
+    }
+
+    async fn serve_wipes(&self) {
+        let journal = self.journal();
+        while self.is_running() {
+            let generation = journal.wipe_wanted.generation();
+            if journal.is_wipe_wanted.get() {
+                self.wipe().await;
+            } else {
+                journal.wipe_wanted.changed_since(generation).await;
+            }
+        }
+    }
+
+    /// Overwrites every slot with zeros, each while it is free. Appends go on meanwhile.
+    async fn wipe(&self) {
+        let journal = self.journal();
+        let mut dirty = BTreeSet::from_iter(0..journal.ring().file_slots());
+        while self.is_running() {
+            if !self.wipe_free_slots(&mut dirty).await {
+                let retry = self.io.now().after_ms(SHORTAGE_RETRY_MS);
+                self.io.sleep_until(retry).await;
+                continue;
+            }
+            if dirty.is_empty() {
+                return journal.end_wipe();
+            }
+            let next_entry = journal.ring_mut().seal();
+            journal.pins.borrow_mut().hurry_before(next_entry);
+            journal.changed.notify();
+            let is_reclaimed = || !journal.ring().has_sealed_slots();
+            journal.until(|| is_reclaimed() || !self.is_running()).await;
+        }
+    }
+
+    /// Returns false after a failure.
+    async fn wipe_free_slots(&self, dirty: &mut BTreeSet<usize>) -> bool {
+        let journal = self.journal();
+        let bytes = self.io.buffer_bytes();
+        // New memory is zeroed, and the pool may have no buffer to spare.
+        let Some(mut zeros) = Buffer::allocate(bytes) else {
+            return false;
+        };
+        zeros.append(bytes, |_| {});
+        loop {
+            let Some((slot, at)) = journal.ring_mut().begin_wipe(dirty) else {
+                return true;
+            };
+            let lease = zeros.write_lease(0..bytes);
+            let writing = (self.io).write(&self.files.journal, at, lease, WriteDurability::Synced);
+            let is_written = self.attempt(writing, bytes).await;
+            journal.ring_mut().end_wipe();
+            journal.changed.notify();
+            if !is_written || !self.is_running() {
+                return false;
+            }
+            dirty.remove(&slot);
         }
     }
 

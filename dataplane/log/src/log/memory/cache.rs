@@ -4,12 +4,13 @@
 //! bytes are not yet written is never given up.
 
 use std::cell::{Cell, RefCell, RefMut};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::rc::Weak;
 
 use crate::io::{BLOCK_BYTES, Buffer, Io, WriteLease};
 use crate::task::lock::Lock;
+use crate::task::pace::give_way;
 
 /// What zeros take that are not in a pooled buffer.
 const OWN_ZEROS_BYTES: usize = 4 * BLOCK_BYTES;
@@ -18,6 +19,9 @@ const OWN_ZEROS_BYTES: usize = 4 * BLOCK_BYTES;
 pub(crate) trait TailOwner {
     /// Gives up the oldest buffer, if all of its bytes are written.
     fn evict_oldest(&self) -> Eviction;
+
+    /// An open log wipes its stale buffers, and a closed one gives its buffers up.
+    fn wipe(&self);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +77,22 @@ impl TailCache {
             }
         }
         false
+    }
+
+    pub(crate) async fn wipe(&self) {
+        self.zeros
+            .borrow_mut()
+            .iter_mut()
+            .for_each(Buffer::wipe_spare);
+        let mut seen = BTreeSet::new();
+        let mut owners = self.queue.borrow().clone();
+        owners.retain(|owner| seen.insert(owner.as_ptr().addr()));
+        for owner in owners {
+            if let Some(owner) = owner.upgrade() {
+                owner.wipe();
+            }
+            give_way().await;
+        }
     }
 
     /// A chunk is read from the disk.

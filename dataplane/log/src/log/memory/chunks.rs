@@ -145,6 +145,21 @@ impl ChunkCache {
         self.changed.notify();
     }
 
+    /// Drops the chunks in stale buffers, and zeroes one of those that no response holds. Returns
+    /// whether there was one.
+    pub(crate) fn wipe_one(&self) -> bool {
+        let mut chunks = self.chunks.borrow_mut();
+        let mut free = self.free.borrow_mut();
+        let is_stale = |chunk: &mut Chunk| chunk.buffer.as_ref().is_some_and(Buffer::is_stale);
+        free.extend(chunks.extract_if(.., is_stale).filter_map(|it| it.buffer));
+        let Some(buffer) = free.iter_mut().find(|it| it.is_stale() && it.is_alone()) else {
+            return false;
+        };
+        assert!(buffer.clear(), "the wiped buffer is still referenced");
+        buffer.wipe_spare();
+        true
+    }
+
     /// Told whenever a chunk has been read.
     pub(crate) fn changed(&self) -> &Event {
         &self.changed

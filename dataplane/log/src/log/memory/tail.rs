@@ -407,6 +407,11 @@ impl<I: Io> Tail<I> {
         }
     }
 
+    /// Zeroes what other logs have left behind this one's bytes.
+    pub(crate) fn wipe_spare(&mut self) {
+        self.buffers.iter_mut().for_each(Buffer::wipe_spare);
+    }
+
     /// Bytes that no write has been begun for.
     pub(crate) fn unsubmitted_bytes(&self) -> usize {
         let runs = self.runs.iter().rev();

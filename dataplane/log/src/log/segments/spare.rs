@@ -42,6 +42,10 @@ pub struct SpareSegments {
     raw: RefCell<Vec<PathBuf>>,
     /// One is being zeroed.
     zeroing: Cell<bool>,
+    /// Whether a freed segment is being zeroed, or an earlier process may have left one.
+    has_old_bytes: Cell<bool>,
+    /// A purge waits, so zeroing does not yield to the logs, and no freed segment is taken.
+    is_wiping: Cell<bool>,
     next_number: Cell<u64>,
     /// What an earlier process left is known.
     opened: Cell<bool>,
@@ -56,6 +60,8 @@ impl SpareSegments {
             "the spare segment size is not block-aligned"
         );
         SpareSegments {
+            has_old_bytes: Cell::new(!directory.as_os_str().is_empty()),
+            is_wiping: Cell::new(false),
             directory,
             wanted,
             bytes,
@@ -120,6 +126,7 @@ impl SpareSegments {
         self.raw.borrow_mut().push(raw.clone());
         if io.rename(path, &raw).await.is_err() {
             self.raw.borrow_mut().retain(|known| *known != raw);
+            self.changed.notify();
             return false;
         }
         self.changed.notify();
@@ -142,7 +149,16 @@ impl SpareSegments {
 
     /// Not before the directory was read: a number could be one that is taken.
     pub(crate) fn wants_more(&self) -> bool {
-        self.opened.get() && self.count() < self.wanted
+        self.opened.get() && self.count() < self.wanted && !self.is_wiping.get()
+    }
+
+    /// Waits until no file here has the bytes of a segment.
+    pub(crate) async fn wipe(&self) {
+        self.is_wiping.set(true);
+        while self.has_old_bytes.get() || !self.raw.borrow().is_empty() {
+            self.changed.changed_since(self.changed.generation()).await;
+        }
+        self.is_wiping.set(false);
     }
 
     fn count(&self) -> usize {
@@ -205,6 +221,9 @@ pub async fn replenish<I: Io>(io: I, shared: Rc<LogShared>) {
             false => spares.open(&io).await,
             true => prepare_next(&io, &shared).await,
         };
+        if (step.is_ok() || spares.opened.get()) && spares.has_old_bytes.take() {
+            spares.changed.notify();
+        }
         if let Err(error) = step {
             let directory = spares.directory.display();
             tracing::warn!(%directory, %error, "cannot preallocate a spare segment; retrying");
@@ -223,6 +242,7 @@ pub async fn replenish<I: Io>(io: I, shared: Rc<LogShared>) {
 async fn prepare_next<I: Io>(io: &I, shared: &LogShared) -> io::Result<()> {
     let spares = &shared.spares;
     let freed = spares.raw.borrow_mut().pop();
+    spares.has_old_bytes.set(freed.is_some());
     let raw = match freed {
         Some(raw) => raw,
         None if spares.count() < spares.wanted => spares.next_path(RAW),
@@ -302,7 +322,7 @@ async fn prepare<I: Io>(io: &I, shared: &LogShared, raw: &Path) -> io::Result<Pa
     }
     let mut at = 0;
     while at < file_bytes {
-        while shared.load.is_busy(io.now()) {
+        while shared.load.is_busy(io.now()) && !shared.spares.is_wiping.get() {
             io.sleep_until(io.now().after_ms(WriteLoad::INTERVAL_MS))
                 .await;
         }

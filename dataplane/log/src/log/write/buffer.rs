@@ -305,6 +305,14 @@ impl<I: Io> TailOwner for Writer<I> {
             Some(false) => Eviction::Unwritten,
         }
     }
+
+    fn wipe(&self) {
+        if self.state.is_closed() {
+            while self.evict_oldest() == Eviction::Evicted {}
+        } else {
+            self.tail.borrow_mut().wipe_spare();
+        }
+    }
 }
 
 impl<I: Io> Keeper for Writer<I> {
