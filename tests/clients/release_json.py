@@ -4,9 +4,11 @@ The commands run against the level 10 archive, which has losses, moves, mirrors 
 """
 
 import json
+import os
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Any
+from unittest import mock
 
 from confluent_kafka import Producer
 
@@ -42,6 +44,8 @@ balancer status
 features
 losses
 quorum status
+quorum init
+replicas
 cluster status
 cluster config
 cluster log-dirs
@@ -89,6 +93,7 @@ user list
 user create: json --password-file {data}/password
 user delete: early
 acl list
+acl import: {data}/acls
 acl create: --allow-principal User:json --operation read --topic json
 acl delete: --allow-principal User:json --operation read --topic json
 mirror create: json --source {source} --topic none
@@ -99,12 +104,34 @@ mirror status: early
 mirror delete: json --yes
 losses: --acknowledge --yes
 features: --raise {newest} --yes
+topic delete: created
+topic list --deleted
+topic undelete: created --yes
+topic delete --purge: created --yes
 mirror alter: early --group .*
 mirror resume: early
 mirror promote: early --topic early-copied --yes
 mirror status: early
 mirror rollback: --source {source} --topic early-copied --yes
+convert: {data}/server.properties
+setup: --dir {data}/hosts 127.0.0.1
 """
+# These use the registry of `millrace dev`.
+SCHEMA_COMMANDS = """
+schema create: json-value {data}/schema.avsc
+schema check: json-value {data}/schema.avsc
+schema get: json-value
+schema list
+schema compatibility: json-value --set FULL
+schema delete: json-value --yes
+"""
+FILES = {
+    "password": "password",
+    "offsets": "ledger 0 1\n",
+    "configs": "retention.ms=-1\nsegment.ms=86400000\n",
+    "server.properties": "broker.id=1\nbroker.session.timeout.ms=9000\nnum.partitions=3\nnum.io.threads=8\n",
+    "schema.avsc": '"long"',
+}
 
 
 def typed_fields(value: Any, path: str = "") -> Iterator[str]:
@@ -129,6 +156,12 @@ def types_of(cluster: ArchivedCluster, command: str, *arguments: object) -> Iter
         yield from (f"type millrace {command} {it}" for it in typed_fields(json.loads(document)))
 
 
+def types_of_lines(cluster: ArchivedCluster, lines: str, *flags: object, **values: object) -> Iterator[str]:
+    for line in lines.strip().splitlines():
+        command, _, arguments = line.partition(":")
+        yield from types_of(cluster, command, *(it.format(data=cluster.data, **values) for it in arguments.split()), *flags)
+
+
 def open_transaction(cluster: ArchivedCluster) -> Producer:
     """The archive's own transactions have timed out."""
     cluster.show("topic", "create", "json")
@@ -150,9 +183,12 @@ def types_of_drain(cluster: ArchivedCluster) -> Iterator[str]:
 def types_of_local_commands(cluster: ArchivedCluster) -> Iterator[str]:
     data = ["--data", cluster.data / "dev"]
     try:
-        started = cluster.millrace("dev", "--detach", *data, "--port", free_port(1, 1), "--controllers", 1, "--brokers", 1, "--shards", 1)
+        size = ["--controllers", 1, "--brokers", 1, "--shards", 1]
+        with mock.patch.dict(os.environ, MILLRACE_DEV_NO_REGISTRY="false"):
+            started = cluster.millrace("dev", "--detach", *data, "--port", free_port(1, 1), *size, "--registry-port", 0, "--json")
         assert started.returncode == 0, started
         yield from types_of(cluster, "dev status", *data)
+        yield from types_of_lines(cluster, SCHEMA_COMMANDS, "--registry", json.loads(started.stdout)["registry"])
     finally:
         cluster.millrace("dev", "stop", *data)
     cluster.millrace("profile", "create", "json", "--bootstrap", cluster.bootstrap, "--controllers", cluster.listen_address("controller"))
@@ -163,15 +199,12 @@ def types_of_local_commands(cluster: ArchivedCluster) -> Iterator[str]:
 def types(cluster: ArchivedCluster) -> Iterator[str]:
     """Changes the cluster."""
     producer = open_transaction(cluster)
-    (cluster.data / "password").write_text("password")
-    (cluster.data / "password").chmod(0o600)
-    (cluster.data / "offsets").write_text("ledger 0 1\n")
-    (cluster.data / "configs").write_text("retention.ms=-1\nsegment.ms=86400000\n")
+    for name, content in FILES.items():
+        (cluster.data / name).touch(0o600)
+        (cluster.data / name).write_text(content)
+    (cluster.data / "acls").write_text(json.dumps(cluster.show("acl", "list")))
     newest = cluster.show("features")[0]["supports"].split()[-1]
-    values = {"data": cluster.data, "source": cluster.expected["source_address"], "newest": newest}
-    for line in COMMANDS.strip().splitlines():
-        command, _, arguments = line.partition(":")
-        yield from types_of(cluster, command, *(it.format(**values) for it in arguments.split()))
+    yield from types_of_lines(cluster, COMMANDS, source=cluster.expected["source_address"], newest=newest)
     del producer
     yield from types_of_drain(cluster)
     yield from types_of_local_commands(cluster)

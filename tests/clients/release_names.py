@@ -57,7 +57,7 @@ def command_line(programs: Path, *command: str) -> Iterator[str]:
         assert flags, option
         flag = flags[2]
         yield from (f"flag {name} {it}" for it in flags.groups() if it)
-        yield from (f"variable {name} {flag} {it}" for it in re.findall(r"\[env: (\w+)=", option))
+        yield from (f"variable {name} {flag} {it}" for it in re.findall(r"\[env: (\w+)", option))
         for values in re.findall(r"\[possible values: (.*?)\]", option):
             yield from (f"value {name} {flag} {it}" for it in values.split(", "))
     listed = commands.partition("\nCommands:\n")[2].partition("\n\n")[0]

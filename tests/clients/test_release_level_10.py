@@ -134,10 +134,7 @@ def test_the_json_fields_of_millrace_keep_their_types(archive):
     promised = set().union(*(recorded(release, "type") for release in RELEASES))
     found = set(release_json.types(archive))
     assert promised
-    # This archive has no backup, so the time that 0.4.0 showed promised records that no restore
-    # would bring back. The release notes have the upgrade step.
-    announced = "type millrace restore --dry-run .recovery_point was ['string'] and is ['null']"
-    assert release_json.breaking_changes(promised, found) == [announced]
+    assert release_json.breaking_changes(promised, found) == []
 
 
 @pytest.mark.parametrize("changed", [{}, {"size": "1"}, {"size": 1.0}, {"size": None}, [{"size": 1}]])

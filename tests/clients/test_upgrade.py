@@ -27,7 +27,7 @@ INVALID_UPDATE_VERSION = 95
 
 LATER = "MILLRACE_TRY_LATER_LEVEL"
 # The newest level of the program by itself, and of the later one.
-NOW, NEXT = 12, 13
+NOW, NEXT = 13, 14
 # Small, so that every controller writes snapshots at either level.
 SNAPSHOT_BYTES = "MILLRACE_CONTROLLER_SNAPSHOT_LOG_BYTES"
 

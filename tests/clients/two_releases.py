@@ -17,7 +17,7 @@ from release_cluster import ReleaseCluster, current_programs
 from test_crash import PARTITIONS, Load, check_acknowledged_are_there, check_each_once_and_in_order, read_all
 from test_upgrade import NOW, SNAPSHOT_BYTES, Metadata
 
-RELEASED_LEVEL = 11
+RELEASED_LEVEL = 12
 CONTROLLERS = [("controller", number) for number in (1, 2, 3)]
 BROKERS = [("broker", number) for number in (1, 2, 3)]
 SECONDS_MAX = 120
