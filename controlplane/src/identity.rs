@@ -16,6 +16,8 @@ pub struct Identity {
     pub cluster_id: OnceLock<String>,
     /// The cluster of the first controller that called this node when it had none.
     pub called_by: OnceLock<String>,
+    /// The cluster of the first broker that called this node with the data of one.
+    pub brokers_cluster: OnceLock<String>,
     /// At which it speaks.
     pub level: ClusterLevel,
 }
@@ -27,6 +29,7 @@ impl Identity {
             member,
             cluster_id: OnceLock::new(),
             called_by: OnceLock::new(),
+            brokers_cluster: OnceLock::new(),
             level: ClusterLevel::default(),
         }
     }

@@ -149,6 +149,11 @@ async fn introduce(
             .called_by
             .get_or_init(|| client.cluster_id.clone());
     }
+    if client.role == Role::Broker && !client.cluster_id.is_empty() {
+        node.identity
+            .brokers_cluster
+            .get_or_init(|| client.cluster_id.clone());
+    }
     Ok((stream, client, peer, revocation))
 }
 

@@ -60,6 +60,29 @@ def test_a_cluster_forms_only_on_request(tmp_path, controllers):
         start_empty()
 
 
+@pytest.mark.parametrize("controllers", [1, 3])
+def test_no_cluster_forms_for_a_broker_that_has_data(tmp_path, controllers):
+    with ReleaseCluster(current_programs(), tmp_path, controllers=controllers, brokers=1) as cluster:
+        numbers = range(1, controllers + 1)
+        cluster.start_all()
+        create(cluster, "orders", [[1]])
+        image = tmp_path / "broker-1/metadata.image"
+        wait_until(lambda: image.exists() and b"orders" in image.read_bytes(), "the image to be stored")
+        refusal = f"a broker has the data of cluster {cluster.ask('status')['cluster_id']}"
+        for number in numbers:
+            cluster.kill("controller", number)
+            shutil.rmtree(tmp_path / f"controller-{number}")
+
+        # With --auto-init.
+        for number in numbers:
+            cluster.start("controller", number)
+        cluster.wait_for_log(refusal, "controller", 1)
+        done = cluster.run("controller", "quorum", "init")
+        assert done.returncode == 1 and refusal in done.stderr, done
+        cluster.ask("restore", "--metadata", image)
+        wait_until(lambda: produce(cluster) == NONE, "a write")
+
+
 @pytest.mark.parametrize("kind", ["broker", "controller"])
 @pytest.mark.parametrize("remove", [shutil.rmtree, lambda it: it.rename(f"{it}.moved")], ids=["removed", "moved"])
 def test_a_server_exits_when_its_directory_is_gone(single, kind, remove):

@@ -2,7 +2,8 @@
 //!
 //! An empty data directory may only lack its mount, so a cluster forms on request. The node with the
 //! lowest id forms it, and only while every configured node responds and has an empty log. A node
-//! with an empty disk therefore never starts a second cluster beside the others.
+//! with an empty disk therefore never starts a second cluster beside the others. Nor does it form one
+//! after a broker with data has contacted it, because those controllers need a restore.
 
 use crate::config::Formation;
 use crate::member::node_of;
@@ -22,6 +23,8 @@ const ATTEMPT_INTERVAL: Duration = Duration::from_millis(100);
 /// A single controller has no peer to ask, so it first waits for an existing cluster to contact it.
 /// That cluster's leader does so within an election and two checks of its members.
 const ALONE_TIME_MIN: Duration = Duration::from_secs(2);
+/// Running brokers contact every controller several times in this time.
+const BROKER_CONTACT_TIME_MIN: Duration = Duration::from_secs(1);
 
 /// Forms the groups that need no request. `offsets` never does, because it follows `meta`.
 pub(crate) async fn run(node: Arc<Node>, formation: Formation) {
@@ -41,6 +44,8 @@ pub(crate) async fn run(node: Arc<Node>, formation: Formation) {
     while node.meta.memory.is_blank() || node.offsets.memory.is_blank() {
         let outcome = if !node.meta.memory.is_blank() {
             form_offsets(&node, formation).await
+        } else if let Err(why) = check_brokers(&node) {
+            Err(why)
         } else if formation == Formation::OnRequest {
             Ok(())
         } else {
@@ -66,6 +71,7 @@ pub(crate) async fn init(node: &Node) -> Result<QuorumProgress, ControlError> {
         let reason = "the controllers have no leader yet".to_owned();
         return Ok(QuorumProgress::Pending(reason));
     }
+    check_brokers(node).map_err(ControlError::InvalidRequest)?;
     require_first(node)?;
     let reason = form_cluster(node, Formation::OnRequest).await.err();
     let reason = reason.unwrap_or_else(|| "the cluster is being formed".to_owned());
@@ -88,7 +94,11 @@ pub(super) fn require_first(node: &Node) -> Result<(), ControlError> {
 /// Forms both groups together, so that a peer that stops just afterwards holds up neither.
 async fn form_cluster(node: &Node, formation: Formation) -> Result<(), String> {
     let members = ask_all(node, META_GROUP, formation).await?;
+    if formation != Formation::AtOnce && node.now() < BROKER_CONTACT_TIME_MIN {
+        return Err("waiting briefly in case a broker with data contacts this controller".into());
+    }
     let offsets_members = ask_all(node, OFFSETS_GROUP, formation).await;
+    check_brokers(node)?;
     // An error means that another attempt was first, or that Raft has ended, which is reported.
     let _ = node.meta.raft.initialize(members).await;
     let Ok(members) = offsets_members else {
@@ -96,6 +106,18 @@ async fn form_cluster(node: &Node, formation: Formation) -> Result<(), String> {
     };
     let _ = node.offsets.raft.initialize(members).await;
     Ok(())
+}
+
+/// A new cluster would refuse these brokers, and `millrace restore` would refuse the new cluster.
+fn check_brokers(node: &Node) -> Result<(), String> {
+    let Some(cluster_id) = node.identity.brokers_cluster.get() else {
+        return Ok(());
+    };
+    Err(format!(
+        "a broker has the data of cluster {cluster_id}, so no new cluster is formed. Mount the \
+         controllers' disks, or run `millrace restore`. To start anew, erase the brokers' data \
+         directories, and then restart the controllers"
+    ))
 }
 
 async fn form_offsets(node: &Node, formation: Formation) -> Result<(), String> {
