@@ -78,10 +78,21 @@ services:
     volumes: ["controller-3:/var/lib/millrace", "secret:/var/lib/millrace-secret:ro"]
 
   # Forms the cluster only at the first `up`, so that lost volumes do not become a new, empty cluster.
+  # The brokers start later, so it looks for their data itself.
   init:
     <<: *common
-    command: [sh, -ec, "cd /var/lib/millrace-secret; test -e formed || millrace quorum init; touch formed"]
-    volumes: ["secret:/var/lib/millrace-secret"]
+    command:
+      - sh
+      - -ec
+      - |
+        cd /var/lib/millrace-secret
+        if test -e /var/lib/millrace/broker/metadata.image; then
+          echo "broker-1 has data, so no new cluster is formed"
+        elif ! test -e formed; then
+          millrace quorum init
+        fi
+        touch formed
+    volumes: ["broker-1:/var/lib/millrace", "secret:/var/lib/millrace-secret"]
     depends_on:
       controller-1: {condition: service_started}
       controller-2: {condition: service_started}

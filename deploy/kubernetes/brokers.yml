@@ -61,6 +61,8 @@ spec:
       labels:
         app.kubernetes.io/component: broker
         app.kubernetes.io/name: millrace
+      annotations:
+        millrace/security: secured
     spec:
       terminationGracePeriodSeconds: 120
       automountServiceAccountToken: false
@@ -92,16 +94,29 @@ spec:
           command:
             - millrace-broker
             - --id=$(ORDINAL)
-            - --listen=[::]:9092
-            - --advertise=$(POD).millrace-broker.$(NAMESPACE).svc:9092
+            - --listeners=SASL_SSL://[::]:9092
+            - --advertised-listeners=SASL_SSL://$(POD).millrace-broker.$(NAMESPACE).svc:9092
+            - --listener-config=sasl_ssl.ssl.keystore.location=/var/lib/millrace-internal-tls/tls.crt
+            - --listener-config=sasl_ssl.ssl.key.location=/var/lib/millrace-internal-tls/tls.key
+            - --listener-config=sasl_ssl.ssl.truststore.location=/var/lib/millrace-internal-tls/ca.crt
+            - --listener-config=sasl_ssl.ssl.client.auth=none
+            - --sasl-enabled-mechanisms=SCRAM-SHA-256,SCRAM-SHA-512
+            - --authorizer-class-name=standard
+            - --super-users=User:admin
+            - --allow-quorum-changes=false
             - --tail-dir=/run/millrace
             - --metrics=[::]:10092
             - --data=/var/lib/millrace/broker
+            - --metrics-token-file=/var/lib/millrace-metrics/token
+            - --metrics-tls=true
           env:
             - name: MILLRACE_SECRET_FILE
               value: /var/lib/millrace-secret/secret
             - name: MILLRACE_CONTROLLERS
               value: millrace-controller-1.millrace-controller:12092,millrace-controller-2.millrace-controller:12092,millrace-controller-3.millrace-controller:12092
+            - {name: MILLRACE_TLS_CERT, value: /var/lib/millrace-control-tls/tls.crt}
+            - {name: MILLRACE_TLS_KEY, value: /var/lib/millrace-control-tls/tls.key}
+            - {name: MILLRACE_TLS_CA, value: /var/lib/millrace-control-tls/ca.crt}
             - name: ORDINAL
               valueFrom:
                 fieldRef:
@@ -138,15 +153,27 @@ spec:
             timeoutSeconds: 5
           volumeMounts:
             - {name: secret, mountPath: /var/lib/millrace-secret, readOnly: true}
+            - {name: control-tls, mountPath: /var/lib/millrace-control-tls, readOnly: true}
             - {name: data, mountPath: /var/lib/millrace}
+            - {name: metrics, mountPath: /var/lib/millrace-metrics, readOnly: true}
             # The propagation shows the broker that the node has mounted this memory, which therefore outlives the container.
             - {name: tail, mountPath: /run/millrace, mountPropagation: HostToContainer}
+            - {name: internal-tls, mountPath: /var/lib/millrace-internal-tls, readOnly: true}
+            - {name: admin, mountPath: /var/lib/millrace-admin, readOnly: true}
       volumes:
         - name: secret
           secret: {secretName: "millrace", defaultMode: 288} # 0440
+        - name: control-tls
+          secret: {secretName: "millrace-control-tls", defaultMode: 288} # 0440
+        - name: metrics
+          secret: {secretName: "millrace-metrics", defaultMode: 288} # 0440
         # Survives a restart of the container. What it holds counts against the memory limit.
         - name: tail
           emptyDir: {medium: Memory, sizeLimit: 512Mi}
+        - name: internal-tls
+          secret: {secretName: "millrace-tls", defaultMode: 288} # 0440
+        - name: admin
+          secret: {secretName: "millrace-admin", defaultMode: 288} # 0440
   volumeClaimTemplates:
     - metadata:
         name: data

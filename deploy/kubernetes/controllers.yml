@@ -48,6 +48,8 @@ spec:
       labels:
         app.kubernetes.io/component: controller
         app.kubernetes.io/name: millrace
+      annotations:
+        millrace/security: secured
     spec:
       terminationGracePeriodSeconds: 30
       automountServiceAccountToken: false
@@ -84,11 +86,16 @@ spec:
             - --peers=1=millrace-controller-1.millrace-controller:12092,2=millrace-controller-2.millrace-controller:12092,3=millrace-controller-3.millrace-controller:12092
             - --metrics=[::]:11092
             - --data=/var/lib/millrace/controller
+            - --metrics-token-file=/var/lib/millrace-metrics/token
+            - --metrics-tls=true
           env:
             - name: MILLRACE_SECRET_FILE
               value: /var/lib/millrace-secret/secret
             - name: MILLRACE_CONTROLLERS
               value: millrace-controller-1.millrace-controller:12092,millrace-controller-2.millrace-controller:12092,millrace-controller-3.millrace-controller:12092
+            - {name: MILLRACE_TLS_CERT, value: /var/lib/millrace-control-tls/tls.crt}
+            - {name: MILLRACE_TLS_KEY, value: /var/lib/millrace-control-tls/tls.key}
+            - {name: MILLRACE_TLS_CA, value: /var/lib/millrace-control-tls/ca.crt}
             - name: ORDINAL
               valueFrom:
                 fieldRef:
@@ -116,10 +123,16 @@ spec:
             timeoutSeconds: 5
           volumeMounts:
             - {name: secret, mountPath: /var/lib/millrace-secret, readOnly: true}
+            - {name: control-tls, mountPath: /var/lib/millrace-control-tls, readOnly: true}
             - {name: data, mountPath: /var/lib/millrace}
+            - {name: metrics, mountPath: /var/lib/millrace-metrics, readOnly: true}
       volumes:
         - name: secret
           secret: {secretName: "millrace", defaultMode: 288} # 0440
+        - name: control-tls
+          secret: {secretName: "millrace-control-tls", defaultMode: 288} # 0440
+        - name: metrics
+          secret: {secretName: "millrace-metrics", defaultMode: 288} # 0440
   volumeClaimTemplates:
     - metadata:
         name: data

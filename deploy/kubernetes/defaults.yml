@@ -6,6 +6,9 @@ kind: Job
 metadata:
   name: millrace-defaults
   labels: {app.kubernetes.io/name: "millrace", app.kubernetes.io/component: defaults}
+  annotations:
+    # Otherwise Argo CD would create it again whenever it is gone.
+    argocd.argoproj.io/hook: PostSync
 spec:
   backoffLimit: 20
   # A Job's image cannot be changed, so it must be gone before an upgrade. A later `apply` runs it again.
@@ -27,6 +30,33 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       containers:
+        - name: admin
+          image: "millrace:local"
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          command:
+            - millrace-controller
+            - user
+            - create
+            - admin
+            - --password-file=/var/lib/millrace-admin/password
+          env:
+            - name: MILLRACE_SECRET_FILE
+              value: /var/lib/millrace-secret/secret
+            - name: MILLRACE_CONTROLLERS
+              value: millrace-controller-1.millrace-controller:12092,millrace-controller-2.millrace-controller:12092,millrace-controller-3.millrace-controller:12092
+            - {name: MILLRACE_TLS_CERT, value: /var/lib/millrace-control-tls/tls.crt}
+            - {name: MILLRACE_TLS_KEY, value: /var/lib/millrace-control-tls/tls.key}
+            - {name: MILLRACE_TLS_CA, value: /var/lib/millrace-control-tls/ca.crt}
+          resources:
+            requests: {cpu: 100m, memory: 128Mi}
+            limits: {memory: 128Mi}
+          volumeMounts:
+            - {name: secret, mountPath: /var/lib/millrace-secret, readOnly: true}
+            - {name: control-tls, mountPath: /var/lib/millrace-control-tls, readOnly: true}
+            - {name: admin, mountPath: /var/lib/millrace-admin, readOnly: true}
         - name: defaults
           image: "millrace:local"
           securityContext:
@@ -64,6 +94,9 @@ spec:
               value: /var/lib/millrace-secret/secret
             - name: MILLRACE_CONTROLLERS
               value: millrace-controller-1.millrace-controller:12092,millrace-controller-2.millrace-controller:12092,millrace-controller-3.millrace-controller:12092
+            - {name: MILLRACE_TLS_CERT, value: /var/lib/millrace-control-tls/tls.crt}
+            - {name: MILLRACE_TLS_KEY, value: /var/lib/millrace-control-tls/tls.key}
+            - {name: MILLRACE_TLS_CA, value: /var/lib/millrace-control-tls/ca.crt}
             - {name: DEFAULTS, value: "default.replication.factor min.insync.replicas"}
             - {name: BROKERS, value: "3"}
           resources:
@@ -71,6 +104,11 @@ spec:
             limits: {memory: 128Mi}
           volumeMounts:
             - {name: secret, mountPath: /var/lib/millrace-secret, readOnly: true}
+            - {name: control-tls, mountPath: /var/lib/millrace-control-tls, readOnly: true}
       volumes:
         - name: secret
           secret: {secretName: "millrace", defaultMode: 288} # 0440
+        - name: control-tls
+          secret: {secretName: "millrace-control-tls", defaultMode: 288} # 0440
+        - name: admin
+          secret: {secretName: "millrace-admin", defaultMode: 288} # 0440

@@ -25,7 +25,7 @@ def pod_of(workload):
 
 def test_the_manifests_are_up_to_date():
     generated = {}
-    text = chart.template("job: {helmHook: false}", kubernetes="1.31.0")
+    text = chart.template("job: {helmHook: false}", kubernetes="1.31.0", security="secured")
     for name, document in re.findall(r"^# Source: millrace/templates/(\w+)\.yaml\n(.*?)(?=^---$|\Z)", text, re.MULTILINE | re.DOTALL):
         generated[f"{name}.yml"] = generated.get(f"{name}.yml", HEADER) + f"---\n{document.strip()}\n"
     # Each `kubectl apply` would run this job again, and turn lost volumes into a new, empty cluster.
@@ -40,7 +40,8 @@ def test_the_manifests_are_up_to_date():
 
 def test_names_and_selectors_are_those_of_installed_clusters():
     objects = chart.manifests()
-    servers = {(kind, f"millrace-{it}") for kind in ("Service", "PodDisruptionBudget", "StatefulSet") for it in ("broker", "controller")}
+    kinds = ("Service", "PodDisruptionBudget", "StatefulSet", "NetworkPolicy")
+    servers = {(kind, f"millrace-{it}") for kind in kinds for it in ("broker", "controller")}
     assert set(objects) == servers | {("Service", "millrace"), ("Job", "millrace-defaults")}
     for component in ("broker", "controller"):
         spec = objects["StatefulSet", f"millrace-{component}"]["spec"]
@@ -55,8 +56,17 @@ def test_only_an_install_forms_a_cluster():
     assert ("Job", "millrace-init") not in chart.parse(upgrade.stdout)
 
 
-def test_an_upgrade_that_cannot_see_the_cluster_does_not_guess_its_security():
-    done = chart.helm("template", "millrace", CHART, "--is-upgrade", security="")
+@pytest.mark.parametrize("values", ["", "job: {helmHook: false}"])
+def test_argo_cd_creates_no_job_again(values):
+    """It creates whatever is missing, except hooks."""
+    for (kind, name), job in chart.render(values).items():
+        if kind == "Job" and "ttlSecondsAfterFinished" in job["spec"]:
+            assert {"helm.sh/hook", "argocd.argoproj.io/hook"} & set(job["metadata"].get("annotations", {})), name
+
+
+@pytest.mark.parametrize("flags", [[], ["--is-upgrade"]])
+def test_helm_does_not_guess_the_security_of_a_cluster_that_it_cannot_see(flags):
+    done = chart.helm("template", "millrace", CHART, *flags, security="")
     assert done.returncode != 0 and "set security to" in done.stderr
 
 
@@ -68,12 +78,12 @@ def test_an_upgrade_that_cannot_see_the_cluster_does_not_guess_its_security():
     ],
 )
 def test_values_that_contradict_a_secured_release_are_refused(values, problem):
-    assert problem in chart.helm("template", "millrace", CHART, values=values, security="").stderr
+    assert problem in chart.helm("template", "millrace", CHART, values=values, security="secured").stderr
 
 
 def test_a_secured_release_takes_named_secrets_and_gives_prometheus_the_token():
     values = "controllers: {tlsSecretName: own}\nnetworkPolicy: {enabled: false}\nserviceMonitor: {enabled: true}"
-    objects = chart.render(values, security="")
+    objects = chart.render(values, security="secured")
     assert "NetworkPolicy" not in [kind for kind, _ in objects]
     assert "millrace-control-tls" not in re.findall(r"'secretName': '(.*?)'", str(objects))
     (endpoint,) = objects["ServiceMonitor", "millrace-broker"]["spec"]["endpoints"]
@@ -85,7 +95,7 @@ def test_the_examples_of_the_manual_render():
     examples = re.findall(r"^```yaml\n(.*?)^```", (ROOT / "docs/deploy/kubernetes.md").read_text(), re.MULTILINE | re.DOTALL)
     assert examples
     for values in examples:
-        chart.render(values, security="")
+        chart.render(values, security="secured")
 
 
 def test_the_chart_passes_lint():

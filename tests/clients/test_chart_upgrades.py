@@ -1,11 +1,15 @@
 """Installs, upgrades and rolls back the Helm chart on a real Kubernetes control plane."""
 
 import contextlib
+import functools
+import http.client
+import operator
 import re
 
 import chart
 import pytest
-from chart import CHART, HELM
+import yaml
+from chart import CHART, HELM, MANIFESTS
 from chart_release import Release
 from kubernetes_api import Kubernetes
 from release_cluster import RECORDINGS
@@ -114,6 +118,29 @@ def test_a_plaintext_release_stays_so(release):
     assert not is_secured(release)
 
 
+def kustomized():
+    """The manifests with their patches, which only add labels."""
+    objects = chart.manifests()
+    for patch in yaml.safe_load((MANIFESTS / "kustomization.yml").read_text()).get("patches", []):
+        for step in yaml.safe_load(patch["patch"]):
+            *parents, label = step["path"].split("/")[1:]
+            for target in (it for it in objects.values() if it["kind"] == patch["target"]["kind"]):
+                functools.reduce(operator.getitem, parents, target)[label] = step["value"]
+    return objects
+
+
+def test_the_manifests_are_secured_and_leave_a_plaintext_cluster_as_it_is(release):
+    plaintext = chart.render()
+    secured = kustomized()
+    for name in ("millrace-controller", "millrace-broker"):
+        installed = release.request("POST", "statefulsets", plaintext["StatefulSet", name])
+        with pytest.raises(http.client.HTTPException, match="updates to statefulset spec for fields other than"):
+            release.request("PATCH", f"statefulsets/{name}", secured["StatefulSet", name])
+        protected = secured["NetworkPolicy", name]["spec"]["podSelector"]["matchLabels"].items()
+        assert not protected <= installed["spec"]["template"]["metadata"]["labels"].items()
+        assert protected <= secured["StatefulSet", name]["spec"]["template"]["metadata"]["labels"].items()
+
+
 def test_a_second_upgrade_takes_over_from_a_stuck_one_and_can_be_rolled_back(release):
     values = "--set=controllers.replicas=1,controllers.podDisruptionBudget.maxUnavailable=0,brokers.replicas=2,upgrade.allowUnready=true"
     install(release, CHART, values, pods=3)
@@ -165,3 +192,11 @@ def test_unsafe_changes_are_refused_even_without_hooks(release):
     release.request("DELETE", "pods")
     assert "set security to" in release.helm("install", CHART, "--no-hooks", status=1)
     assert_refused(release, "controllers.replicas=1,security=secured", "must stay 3", subcommand="install")
+
+    # The controllers' volumes are lost. Nothing here removes the finalizer of a deleted claim.
+    for number in (1, 2, 3):
+        release.request("PATCH", f"persistentvolumeclaims/data-millrace-controller-{number}", {"metadata": {"finalizers": None}})
+        release.request("DELETE", f"persistentvolumeclaims/data-millrace-controller-{number}")
+    assert "set security to" in release.helm("install", CHART, "--no-hooks", "--set=formCluster=false", status=1)
+    assert "set formCluster=false" in release.helm("install", CHART, "--no-hooks", "--set=security=secured", status=1)
+    release.helm("install", CHART, "--no-hooks", "--set=security=secured,formCluster=false")

@@ -197,6 +197,9 @@ def test_the_compose_file_with_one_broker_under_the_seccomp_profile(engine, tmp_
     # After the first `up`, `init` asks no controller to form a cluster.
     without_controllers = with_variables(boxes["init"], MILLRACE_CONTROLLERS="127.0.0.1:1")
     without_controllers.output(*services["init"]["command"])
+    # Nor does it after the loss of its own volume, while a broker has data.
+    (engine.directory / "secret/formed").unlink()
+    without_controllers.output(*services["init"]["command"])
 
 
 class Pod:
@@ -279,9 +282,10 @@ def install(engine, objects, secrets, release="millrace"):
 
 
 def run_job(engine, job, sources):
-    for index, only in enumerate(job["spec"]["template"]["spec"]["containers"]):
+    spec = job["spec"]["template"]["spec"]
+    for index, only in enumerate(spec.get("initContainers", []) + spec["containers"]):
         single = copy.deepcopy(job)
-        single["spec"]["template"]["spec"]["containers"] = [only]
+        single["spec"]["template"]["spec"]["containers"] = [{"env": [], "volumeMounts": []} | only]
         pod = Pod(engine, single, index, sources)
         wait_until(lambda pod=pod: pod.box.run(*pod.command).returncode == 0, f"the job's container {only['name']} to succeed")
 
@@ -301,28 +305,38 @@ def advertised(box, bootstrap, *flags):
     return {broker["id"]: broker["name"] for broker in metadata(box, bootstrap, *flags)["brokers"]}
 
 
-def test_the_kubernetes_manifests(engine, capfd):
-    pods = install(engine, chart.manifests(), {"millrace": CLUSTER_SECRET})
-    broker = pods[0]
-    produce(broker.box)
+def secrets_of_setup(directory):
+    return {
+        it["metadata"]["name"]: {key: base64.b64decode(data).decode() for key, data in it["data"].items()}
+        for it in chart.secrets(directory)
+    }
+
+
+def test_the_kubernetes_manifests(engine, capfd, tmp_path):
+    broker, *_ = install(engine, chart.manifests(), secrets_of_setup(tmp_path / "cluster"))
+    engine.add_names(broker.host, ["millrace"])
+    admin = with_variables(broker.box, MILLRACE_CLIENT_PROFILE="/var/lib/millrace-admin/profile.toml")
+    produce(admin)
+    assert broker.box.run("kcat", "-L", "-m", 2, "-b", "millrace:9092").returncode != 0
     broker.process.kill()
     broker.process.wait()
     assert "millrace-" in broker.box.output("ls", "/run/millrace")
     broker.start()
     broker.wait_for_probes()
-    assert_replicated(broker.box, "127.0.0.1:9092")
-    assert consume(broker.box) == RECORDS
+
+    def isr_sizes():
+        return [len(it["isr"]) for it in json.loads(admin.output("millrace", "topic", "describe", "orders", "--json"))["partitions"]]
+
+    wait_until(lambda: isr_sizes() == [3] * 3, "3 replicas in sync", every=0.2)
+    assert consume(admin) == RECORDS
     stop(broker.process)
     assert "cannot recover a shared-memory file" not in capfd.readouterr().err
 
 
 def test_the_defaults_of_the_chart_open_nothing_without_credentials(engine, tmp_path):
-    secrets = {
-        it["metadata"]["name"]: {key: base64.b64decode(data).decode() for key, data in it["data"].items()}
-        for it in chart.secrets(tmp_path / "cluster")
-    }
+    secrets = secrets_of_setup(tmp_path / "cluster")
     values = "brokers: {replicas: 2, config: {shards: 1}}\ncontrollers: {replicas: 1}\nregistry: {enabled: true}"
-    objects = chart.render(values, security="")
+    objects = chart.render(values, security="secured")
     broker, other = install(engine, objects, secrets)
     engine.add_names(other.host, ["millrace"])
     registry = Pod(engine, objects["Deployment", "millrace-registry"], 1, secrets)

@@ -14,6 +14,7 @@ clusterSecretName: ""
 
 # `secured` turns on TLS, logins, ACLs, the metrics token and the NetworkPolicy, with the Secrets of `millrace setup --kubernetes`.
 # With `manual`, they are off unless you set their values. Empty for `secured` at the install, and for no change at an upgrade.
+# `helm template` and Argo CD cannot tell those apart, so they need a value.
 security: ""
 
 # A Secret whose key `token` Prometheus must present. Scrapes use TLS if the controllers do. If secured, empty for RELEASE-metrics.
@@ -87,7 +88,7 @@ registry:
   nodeSelector: {}
   tolerations: []
 
-# Whether the install forms a new cluster. Turn it off to restore one with `millrace restore`.
+# Whether the install forms a new cluster. Turn it off to restore one with `millrace restore`, and with Argo CD after the first sync.
 formCluster: true
 
 # The job that sets clusterConfig and creates the administrator. It has the controllers' nodeSelector and tolerations.

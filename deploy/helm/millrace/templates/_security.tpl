@@ -3,9 +3,11 @@
 {{- $values := .Values }}
 {{- if not $values.security }}
 {{- $installed := include "millrace.installedSecurity" . }}
-{{- $hasData := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-controller-1" .Release.Name) }}
-{{- if and (or .Release.IsUpgrade $hasData) (not $installed) }}
-{{- fail "the cluster's pods are not visible, as with `helm template` or after an uninstall: set security to `secured` or `manual`, as at the install. Charts up to 0.4.0 installed `manual`" }}
+{{- $hasData := or (include "millrace.claimOf" (list . "controller")) (include "millrace.claimOf" (list . "broker")) }}
+{{- /* Even an empty list has a kind, unless Helm renders without a cluster. Argo CD does so, and always as an install. */}}
+{{- $isBlind := empty (lookup "apps/v1" "StatefulSet" .Release.Namespace "") }}
+{{- if and (or .Release.IsUpgrade $hasData $isBlind) (not $installed) }}
+{{- fail "the cluster's pods are not visible, as with `helm template`, Argo CD or after an uninstall: set security to `secured` for a new cluster, or else to `secured` or `manual` as at its install. Charts up to 0.4.0 installed `manual`" }}
 {{- end }}
 {{- $_ := set $values "security" ($installed | default "secured") }}
 {{- end }}
@@ -39,6 +41,12 @@
 {{- with ($set.spec).template | default (lookup "v1" "Pod" .Release.Namespace (printf "%s-1" $name)) }}
 {{- dig "metadata" "annotations" "millrace/security" "manual" . }}
 {{- end }}
+{{- end }}
+
+{{/* Takes (list ROOT COMPONENT). The volume claim of its first pod, or empty. Claims outlive an uninstall. */}}
+{{- define "millrace.claimOf" -}}
+{{- $release := (first .).Release }}
+{{- lookup "v1" "PersistentVolumeClaim" $release.Namespace (printf "data-%s-%s-1" $release.Name (last .)) | dig "metadata" "name" "" }}
 {{- end }}
 
 {{/* The flags that protect a server's metrics, as YAML list items. */}}

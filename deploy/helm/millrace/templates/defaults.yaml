@@ -28,11 +28,14 @@ kind: Job
 metadata:
   name: {{ .Release.Name }}-defaults
   labels: {{ $labels }}
-  {{- if .Values.job.helmHook }}
   annotations:
+    {{- if .Values.job.helmHook }}
     helm.sh/hook: post-install,post-upgrade
     helm.sh/hook-delete-policy: before-hook-creation
-  {{- end }}
+    {{- else }}
+    # Otherwise Argo CD would create it again whenever it is gone.
+    argocd.argoproj.io/hook: PostSync
+    {{- end }}
 spec:
   backoffLimit: 20
   # A Job's image cannot be changed, so it must be gone before an upgrade. A later `apply` runs it again.

@@ -1,5 +1,8 @@
 {{- include "millrace.resolveSecurity" . -}}
 {{- if and .Release.IsInstall .Values.formCluster }}
+{{- if and (include "millrace.claimOf" (list . "broker")) (not (include "millrace.claimOf" (list . "controller"))) }}
+{{- fail "the brokers have volumes and the controllers have none: set formCluster=false and run `millrace restore`, or delete the brokers' claims to start anew" }}
+{{- end }}
 {{- /* The network policies admit pods with these labels. */}}
 {{- $labels := include "millrace.labels" (list . "defaults") -}}
 # Forms the cluster, and leaves an existing one as it is. It is no hook, because `helm install --wait` runs those only when all pods are ready.
@@ -9,8 +12,8 @@ metadata:
   name: {{ .Release.Name }}-init
   labels: {{ $labels }}
 spec:
+  # It has no time to live, because Argo CD would create it again whenever it is gone.
   backoffLimit: 20
-  ttlSecondsAfterFinished: 600
   template:
     metadata:
       labels: {{ $labels }}
@@ -24,6 +27,28 @@ spec:
       {{- with include "millrace.optionalFields" (list .Values.controllers "nodeSelector" "tolerations") }}
       {{- trim . | nindent 6 }}
       {{- end }}
+      # The controllers refuse if a broker has data, which they know only of brokers that run.
+      initContainers:
+        - name: brokers
+          {{- include "millrace.containerSettings" . | nindent 10 }}
+          command:
+            - bash
+            - -c
+            - |
+              for host in "$@"; do
+                until timeout 5 bash -c ': </dev/tcp/$0/9092' "$host" 2>/dev/null; do
+                  echo "waiting for $host to start"
+                  sleep 2
+                done
+              done
+              sleep 2
+            - wait
+            {{- range until (int .Values.brokers.replicas) }}
+            - {{ printf "%s-broker-%d.%s-broker" $.Release.Name (add1 .) $.Release.Name }}
+            {{- end }}
+          resources:
+            requests: {cpu: 100m, memory: 128Mi}
+            limits: {memory: 128Mi}
       containers:
         - name: init
           {{- include "millrace.containerSettings" . | nindent 10 }}
