@@ -4,8 +4,9 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use crate::secrets;
 use bench::{consume, e2e, floor, instructions, limits, offsets, produce, ramp, smoke};
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use kafka_client::settings::Settings;
 
 /// Load generator for Millrace and other Kafka brokers.
@@ -48,7 +49,7 @@ pub fn command() -> clap::Command {
 }
 
 pub fn main() -> ExitCode {
-    let arguments = match Arguments::try_parse() {
+    let arguments = match parse() {
         Ok(arguments) => arguments,
         Err(error) if error.use_stderr() => return fail(&one_line(&error)),
         Err(help) => help.exit(),
@@ -73,6 +74,10 @@ pub fn main() -> ExitCode {
     }
 }
 
+fn parse() -> Result<Arguments, clap::Error> {
+    Arguments::from_arg_matches(&secrets::hide_in_help(command()).try_get_matches()?)
+}
+
 fn fail(why: &str) -> ExitCode {
     eprintln!("millrace-bench: {why}");
     ExitCode::FAILURE
@@ -80,7 +85,7 @@ fn fail(why: &str) -> ExitCode {
 
 /// What was wrong with the command line, without the usage that follows it.
 fn one_line(error: &clap::Error) -> String {
-    let text = error.to_string();
+    let text = secrets::error_text(error);
     let lines = text
         .split("\n\n")
         .next()

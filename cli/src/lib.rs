@@ -26,6 +26,7 @@ pub mod program;
 mod quota;
 mod registry_server;
 mod schema;
+mod secrets;
 pub mod server_args;
 mod server_process;
 mod setup;

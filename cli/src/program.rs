@@ -6,7 +6,7 @@ use crate::server_args::convert;
 use crate::target::Sources;
 use crate::{
     acl, clients, cluster, dev, generate, group, log_level, partition, profile, quota,
-    registry_server, schema, setup, support_bundle, top, topic, transaction, user,
+    registry_server, schema, secrets, setup, support_bundle, top, topic, transaction, user,
 };
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -106,13 +106,13 @@ pub fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let matches = sources.apply(Cli::command()).try_get_matches();
+    let matches = secrets::hide_in_help(sources.apply(Cli::command())).try_get_matches();
     let cli = match matches.and_then(|it| Cli::from_arg_matches(&it)) {
         Ok(cli) => cli,
         Err(help) if !help.use_stderr() => help.exit(),
         // Every Millrace program exits with 1 on a usage error. clap would exit with 2.
         Err(error) => {
-            output::warn(printable_lines(error.to_string().trim_end()));
+            output::warn(printable_lines(secrets::error_text(&error).trim_end()));
             if error.kind() == ErrorKind::MissingRequiredArgument
                 && let Some(reason) = sources.hint()
             {
@@ -147,7 +147,7 @@ fn run(cli: Cli, sources: &Sources) -> anyhow::Result<ExitCode> {
         Command::Quota(arguments) => quota::run(arguments, sources),
         Command::Profile(command) => profile::run(command),
         Command::Setup(arguments) => setup::run(&arguments),
-        Command::Convert(arguments) => convert::run(&arguments, crate::broker::command()),
+        Command::Convert(arguments) => convert::run(&arguments),
         Command::Dev(arguments) => dev::run(arguments),
         Command::Topic(arguments) => topic::run(arguments, sources),
         Command::Group(arguments) => group::run(arguments, sources),

@@ -2,11 +2,13 @@
 //!
 //! Each key of the file becomes a flag, unless that flag or its variable is given. So one parser checks a value wherever it comes from.
 
+mod acceptance;
 pub(crate) mod convert;
 mod file;
 pub mod kafka_keys;
 mod variables;
 
+use crate::secrets;
 use anyhow::Context;
 use clap::builder::{BoolishValueParser, Resettable, TypedValueParser};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -120,7 +122,7 @@ impl Server {
     /// Parses the process's arguments. On an error, or after printing help, returns the exit status.
     pub(crate) fn parse<T: Parser>(self) -> Result<(T, Warnings), ExitCode> {
         read_later_level();
-        let command = T::command();
+        let command = secrets::hide_in_help(T::command());
         let mut arguments = attach_booleans(std::env::args_os(), &command);
         let mut warnings = variables::unknown();
         let from_file = self.file_settings(&command, &arguments, &mut warnings);
@@ -140,7 +142,9 @@ impl Server {
             );
             return Err(self.fail(&message, LogFormat::Text));
         }
-        let parsed = T::try_parse_from(arguments).map(|parsed| (parsed, Warnings(warnings)));
+        let matches = command.clone().try_get_matches_from(arguments);
+        let parsed = matches.and_then(|it| T::from_arg_matches(&it));
+        let parsed = parsed.map(|parsed| (parsed, Warnings(warnings)));
         parsed.map_err(|error| {
             if !error.use_stderr() {
                 error.exit();
@@ -262,7 +266,7 @@ fn merged_listener_config(
 
 /// A clap error on one line, with its list of arguments and its tips, and without the usage text.
 pub fn describe(error: &clap::Error) -> String {
-    let text = error.to_string();
+    let text = secrets::error_text(error);
     let lines = text.trim_start_matches("error: ").lines().map(str::trim);
     let is_footer = |line: &str| line.starts_with("Usage:") || line.starts_with("For more info");
     let lines = lines.take_while(|line| !is_footer(line));

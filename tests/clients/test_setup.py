@@ -5,6 +5,8 @@ import stat
 import subprocess
 import tomllib
 
+import pytest
+
 from millrace_command import error, output, program, result
 from skips import needs
 
@@ -119,3 +121,31 @@ def test_a_server_properties_is_converted_whole(tmp_path):
     (tmp_path / "broker.toml").write_text(text.partition("# controller.toml")[0])
     check = [program().with_name("millrace-broker"), "check", "--config", tmp_path / "broker.toml"]
     assert "broker.toml" not in subprocess.run(check, capture_output=True, text=True, check=False).stderr
+
+
+# Lines of server.properties. Those with `!` must be listed as not converted, and no others.
+CONVERSIONS = [
+    "authorizer.class.name=kafka.security.authorizer.AclAuthorizer !broker.session.timeout.ms=9,000 !super.users=admin",
+    "!authorizer.class.name=com.example.Ranger !ssl.enabled.protocols=TLSv1.1 !ssl.principal.mapping.rules=RULE:( !node.id=0",
+    "!sasl.enabled.mechanisms=GSSAPI !ssl.endpoint.identification.algorithm=ldaps !ssl.keystore.type=BCFKS !offsets.retention.minutes=0",
+    "!controller.quorum.election.timeout.ms=1000 !leader.imbalance.check.interval.seconds=-1 !controller.quorum.voters=1@a:1,2@b:1",
+    "controller.quorum.election.timeout.ms=1000 broker.session.timeout.ms=9000",
+    "!listeners=PLAINTEXT://:9092 !listener.name.outside.ssl.client.auth=required",
+    "!inter.broker.listener.name=PLAINTEXT !security.inter.broker.protocol=PLAINTEXT",
+    "listeners=SASL_PLAINTEXT://kafka.invalid:9092 !sasl.enabled.mechanisms=OAUTHBEARER !listener.name.sasl_plaintext.broker.rack=a",
+    "listeners=SASL_PLAINTEXT://kafka.invalid:9092 sasl.enabled.mechanisms=OAUTHBEARER sasl.oauthbearer.expected.issuer=a"
+    " sasl.oauthbearer.expected.audience=b sasl.oauthbearer.jwks.endpoint.url=file:///elsewhere/keys.json",
+]
+
+
+@pytest.mark.parametrize("lines", CONVERSIONS, ids=range(len(CONVERSIONS)))
+def test_a_value_that_a_server_would_refuse_is_not_converted(lines):
+    properties = "\n".join(it.lstrip("!") for it in lines.split())
+    converted = json.loads(output("convert", "-", "--json", stdin=properties.encode()))
+    assert set(converted["not_converted"]) == {it[1:].partition("=")[0] for it in lines.split() if it.startswith("!")}
+    assert converted["broker"].get("authorizer_class_name") == ("standard" if "AclAuthorizer" in lines else None)
+
+
+def test_the_id_of_a_pure_broker_is_not_given_to_a_controller():
+    converted = json.loads(output("convert", "-", "--json", stdin=b"node.id=4\ncontroller.quorum.voters=1@a:9093\n"))
+    assert (converted["broker"]["id"], converted["controller"]) == ("4", {"peers": "1=a:9093"})

@@ -321,12 +321,6 @@ impl Cluster {
     }
 }
 
-/// A path as a word of a shell command.
-pub(super) fn quoted(path: &Path) -> String {
-    let text = path.display().to_string();
-    shlex::try_quote(&text).map_or_else(|_| text.clone(), String::from)
-}
-
 /// Writes a file so that a reader sees either the old or the new content.
 pub(crate) fn replace_file(path: &Path, text: &str, mode: u32) -> Result<()> {
     use std::io::Write;

@@ -1,12 +1,13 @@
 //! The files of `millrace dev --secure`, in `DIR/security`, which only its owner can enter: the certificates, the administrator's
 //! password, and the settings with which clients log in as the administrator.
 
-use super::layout::{Cluster, Kind, quoted, replace_file};
+use super::layout::{Cluster, Kind, replace_file};
 use crate::certificates::Authority;
 use crate::output;
 use crate::setup::ADMINISTRATOR;
 use anyhow::{Context, Result};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use process_support::shell::quoted;
 use serde_json::{Value, json};
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
@@ -100,10 +101,10 @@ pub(super) fn configure_broker(cluster: &Cluster, command: &mut Command) {
 /// How clients connect. It names files, so that the password reaches no terminal and no CI log.
 pub(super) fn instructions(cluster: &Cluster) -> String {
     let [java, librdkafka, ca, password] = [JAVA_FILE, LIBRDKAFKA_FILE, CA_FILE, PASSWORD_FILE]
-        .map(|name| quoted(&path(cluster, name)));
+        .map(|name| quoted(path(cluster, name)));
     // The advertised address in the properties files may not be reachable from this host.
     let millrace = match cluster.external {
-        Some(_) => format!("--profile {}", quoted(&cluster.profile_file())),
+        Some(_) => format!("--profile {}", quoted(cluster.profile_file())),
         None => format!("export MILLRACE_COMMAND_CONFIG={java}"),
     };
     format!(

@@ -2,7 +2,7 @@
 
 use super::external::{Advertise, External, Listen};
 use super::health::{PortInUse, Startup};
-use super::layout::{BROKERS_MAX, Cluster, Kind, Member, PORT_MAX, quoted, replace_file};
+use super::layout::{BROKERS_MAX, Cluster, Kind, Member, PORT_MAX, replace_file};
 use super::process::{self, Age};
 use super::stop_request::StopRequest;
 use super::supervisor::Supervisor;
@@ -14,6 +14,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::builder::{BoolishValueParser, PossibleValuesParser, TypedValueParser};
 use clap::{Args, value_parser};
 use process_support::printable::printable_lines;
+use process_support::shell::quoted;
 use serde_json::json;
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
@@ -215,7 +216,7 @@ fn warn(cluster: &Cluster) {
     if let Ok(Some(name)) = profile::current() {
         output::note(&format!(
             "commands still use the current profile {name}; for this cluster, add --profile {}",
-            quoted(&cluster.profile_file())
+            quoted(cluster.profile_file())
         ));
     }
 }
@@ -347,9 +348,10 @@ fn lock(cluster: &Cluster) -> Result<File> {
     match file.try_lock() {
         Ok(()) if !process::any_running(cluster) => Ok(file),
         Ok(()) | Err(TryLockError::WouldBlock) => bail!(
-            "a cluster already runs in {data} on 127.0.0.1:{}; stop it with `millrace dev stop --data {data}`",
+            "a cluster already runs in {} on 127.0.0.1:{}; stop it with `millrace dev stop --data {}`",
+            cluster.data.display(),
             cluster.port,
-            data = cluster.data.display()
+            quoted(&cluster.data)
         ),
         Err(TryLockError::Error(error)) => Err(error).with_context(failed),
     }

@@ -1,14 +1,16 @@
 //! `millrace convert`: turns a server.properties of Kafka into settings and cluster configs.
 
+use super::Server;
+use super::acceptance::{Proposal, judge};
 use super::file::{LISTENER_PREFIX, setting};
 use super::kafka_keys::{EQUIVALENTS, ONE_DIRECTORY, dynamic_key, dynamic_value, unsupported};
-use super::{Server, describe};
 use crate::input;
 use crate::profile::Output;
 use anyhow::Result;
 use clap::{Args, Command};
 use config_tables::advice::broker_warning;
 use config_tables::topic_config::check_broker_config;
+use controlplane::config::Peers;
 use dataplane::security::overrides::flag_name;
 use kafka_client::configs::parse_properties;
 use process_support::printable::printable_lines;
@@ -24,6 +26,12 @@ pub(crate) struct Arguments {
     output: Output,
 }
 
+/// Kafka's authorizers for ZooKeeper, which have the rules of the standard one.
+const FORMER_AUTHORIZERS: [&str; 2] = [
+    "kafka.security.authorizer.AclAuthorizer",
+    "kafka.security.auth.SimpleAclAuthorizer",
+];
+
 type Values = BTreeMap<String, String>;
 
 /// Why a key has no counterpart. It must not quote a value that could be a password.
@@ -31,24 +39,28 @@ type Converted = Result<(), String>;
 
 struct Converter<'a> {
     properties: &'a Values,
+    /// The key that is being converted.
+    key: &'a str,
     broker_flags: Command,
-    broker: Values,
-    controller: Values,
+    broker: Vec<Proposal>,
+    controller: Vec<Proposal>,
     cluster: Values,
 }
 
-pub(crate) fn run(arguments: &Arguments, broker_flags: Command) -> Result<()> {
+pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let parsed = input::parse_file(&arguments.file, parse_properties)?;
     let properties = Values::from_iter(parsed.values);
     let mut converter = Converter {
         properties: &properties,
-        broker_flags,
-        broker: Values::new(),
-        controller: Values::new(),
+        key: "",
+        broker_flags: crate::broker::command(),
+        broker: Vec::new(),
+        controller: Vec::new(),
         cluster: Values::new(),
     };
     let mut left = Values::new();
     for (key, value) in &properties {
+        converter.key = key;
         if let Err(reason) = converter.convert(key, value) {
             left.insert(
                 key.clone(),
@@ -56,12 +68,15 @@ pub(crate) fn run(arguments: &Arguments, broker_flags: Command) -> Result<()> {
             );
         }
     }
-    let Converter {
-        broker,
-        controller,
-        cluster,
-        ..
-    } = converter;
+    let mut accepted = |server, proposals: &[Proposal]| {
+        let verdict = judge(server, proposals);
+        left.extend(verdict.refused);
+        verdict.accepted
+    };
+    let mut controller = accepted(Server::Controller, &converter.controller);
+    let broker = accepted(Server::Broker, &converter.broker);
+    let cluster = converter.cluster;
+    remove_id_of_non_voter(&mut controller);
     let lines = |values: &Values, line: fn(&str, &str) -> String| {
         String::from_iter(values.iter().map(|(key, value)| line(key, value) + "\n"))
     };
@@ -85,6 +100,15 @@ pub(crate) fn run(arguments: &Arguments, broker_flags: Command) -> Result<()> {
         .output
         .format()
         .print(&printable_lines(&text), &object)
+}
+
+/// A controller refuses an id that is not among its peers, as that of a pure broker is.
+fn remove_id_of_non_voter(controller: &mut Values) {
+    let id = controller.get("id").and_then(|it| it.trim().parse().ok());
+    let peers = (controller.get("peers")).and_then(|it| it.parse::<Peers>().ok());
+    if (id.zip(peers)).is_some_and(|(id, peers)| !peers.0.contains_key(&id)) {
+        controller.remove("id");
+    }
 }
 
 fn toml_line(key: &str, value: &str) -> String {
@@ -111,14 +135,17 @@ impl Converter<'_> {
             "controller.listener.names" => Ok(()),
             "listener.security.protocol.map" => {
                 let own = items(value).filter(|it| !self.is_of_controller(it));
-                self.set_broker(
-                    "listener_security_protocol_map",
-                    &Vec::from_iter(own).join(","),
-                )
+                let own = Vec::from_iter(own).join(",");
+                self.set_broker("listener_security_protocol_map", &own);
+                Ok(())
+            }
+            "authorizer.class.name" if FORMER_AUTHORIZERS.contains(&value.trim()) => {
+                self.set_broker("authorizer_class_name", "standard");
+                Ok(())
             }
             "controller.quorum.voters" => self.voters(value),
             "controller.quorum.bootstrap.servers" => {
-                self.set_broker("controllers", value)?;
+                self.set_broker("controllers", value);
                 Err("it became the broker's `controllers`; give the controllers `peers`".to_owned())
             }
             "zookeeper.connect" => {
@@ -142,11 +169,10 @@ impl Converter<'_> {
     fn convert_by_table(&mut self, key: &str, value: &str) -> Converted {
         if let Some((_, broker, controller)) = EQUIVALENTS.iter().find(|it| it.0 == key) {
             if !broker.is_empty() {
-                self.set_broker(broker, value)?;
+                self.set_broker(broker, value);
             }
             if !controller.is_empty() {
-                self.controller
-                    .insert((*controller).to_owned(), value.to_owned());
+                self.set_controller(controller, value);
             }
             return Ok(());
         }
@@ -158,9 +184,8 @@ impl Converter<'_> {
         }
         let flag = flag_name(of_listener.map_or(key, |(_, rest)| rest));
         if key.contains('.') && setting(&self.broker_flags, &flag).is_some() {
-            self.check(&flag, value)?;
             let name = of_listener.map_or_else(|| flag.replace('-', "_"), |_| key.to_owned());
-            self.broker.insert(name, value.to_owned());
+            self.broker.push(self.proposal(&name, value));
             return Ok(());
         }
         match dynamic_key(key) {
@@ -171,18 +196,22 @@ impl Converter<'_> {
         }
     }
 
-    fn check(&self, flag: &str, value: &str) -> Converted {
-        let words = ["millrace-broker".to_owned(), format!("--{flag}={value}")];
-        let parsed = self.broker_flags.clone().try_get_matches_from(words);
-        parsed.map(drop).map_err(|error| describe(&error))
+    fn proposal(&self, name: &str, value: &str) -> Proposal {
+        Proposal {
+            name: name.to_owned(),
+            value: value.to_owned(),
+            kafka_key: self.key.to_owned(),
+        }
     }
 
-    fn set_broker(&mut self, key: &str, value: &str) -> Converted {
+    fn set_broker(&mut self, name: &str, value: &str) {
         if !value.is_empty() {
-            self.check(&key.replace('_', "-"), value)?;
-            self.broker.insert(key.to_owned(), value.to_owned());
+            self.broker.push(self.proposal(name, value));
         }
-        Ok(())
+    }
+
+    fn set_controller(&mut self, name: &str, value: &str) {
+        self.controller.push(self.proposal(name, value));
     }
 
     /// As in Kafka, the key with the smallest unit wins.
@@ -217,10 +246,10 @@ impl Converter<'_> {
             } else {
                 ""
             };
-            self.controller
-                .insert(controller_key.to_owned(), format!("{host}{address}"));
+            self.set_controller(controller_key, &format!("{host}{address}"));
         }
-        self.set_broker(broker_key, &brokers.join(","))
+        self.set_broker(broker_key, &brokers.join(","));
+        Ok(())
     }
 
     /// `item` begins with a listener's name and a colon.
@@ -234,12 +263,12 @@ impl Converter<'_> {
         let voters: Option<Vec<_>> = items(value).map(|it| it.split_once('@')).collect();
         let voters = voters.ok_or("its items are not ID@HOST:PORT")?;
         let addresses = Vec::from_iter(voters.iter().map(|(_, address)| *address));
-        self.set_broker("controllers", &addresses.join(","))?;
+        self.set_broker("controllers", &addresses.join(","));
         if voters.iter().any(|(id, _)| *id == "0") {
             return Err("set `peers` with other ids, because they begin at 1".to_owned());
         }
         let peers = Vec::from_iter(voters.iter().map(|(id, address)| format!("{id}={address}")));
-        self.controller.insert("peers".to_owned(), peers.join(","));
+        self.set_controller("peers", &peers.join(","));
         Ok(())
     }
 
@@ -253,10 +282,9 @@ impl Converter<'_> {
         }
         let beside =
             |server: &str| format!("{}-millrace/{server}", value.trim_end_matches([',', '/']));
-        self.controller
-            .insert("data".to_owned(), beside("controller"));
+        self.set_controller("data", &beside("controller"));
         if key != "metadata.log.dir" {
-            self.broker.insert("data".to_owned(), beside("broker"));
+            self.set_broker("data", &beside("broker"));
         }
         Ok(())
     }
@@ -270,7 +298,9 @@ impl Converter<'_> {
                 .get("leader.imbalance.check.interval.seconds")
                 .cloned()
         };
-        (self.controller).extend(seconds.map(|it| ("leader_balance_seconds".to_owned(), it)));
+        if let Some(seconds) = seconds {
+            self.set_controller("leader_balance_seconds", &seconds);
+        }
     }
 
     fn is_java_keystore(&self, key: &str, path: &str) -> bool {

@@ -6,7 +6,7 @@
 use super::servers::is_among;
 use crate::dev::discovery::{self, Running};
 use crate::profile::{BOOTSTRAP, CONTROLLERS, Profile};
-use process_support::parse;
+use process_support::{parse, shell};
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
@@ -86,10 +86,7 @@ fn overlap(one: &Profile, other: &Profile) -> bool {
 }
 
 fn choices(clusters: &[Running]) -> String {
-    let choices = clusters.iter().map(|it| {
-        let path = shlex::try_quote(&it.profile).unwrap_or_default();
-        format!("--profile {path}")
-    });
+    let choices = (clusters.iter()).map(|it| format!("--profile {}", shell::quoted(&it.profile)));
     Vec::from_iter(choices).join(" or ")
 }
 

@@ -10,3 +10,4 @@ pub mod printable;
 pub mod private;
 pub mod process;
 pub mod scrapers;
+pub mod shell;

@@ -227,8 +227,9 @@ pub fn check_private(what: &str, path: &Path, mode: u32) -> Result<(), String> {
         0 => Ok(()),
         0o004 if is_mounted_secret(path) => Ok(()),
         _ => Err(format!(
-            "other users have access to the {what} {shown} (mode {:o}): chmod 600 {shown}",
-            mode & 0o777
+            "other users have access to the {what} {shown} (mode {:o}): chmod 600 {}",
+            mode & 0o777,
+            process_support::shell::quoted(path)
         )),
     }
 }

@@ -206,6 +206,13 @@ impl Settings {
         }
     }
 
+    /// The checks of the listeners and their security that give the same result on every host.
+    pub fn check_values(&self) -> anyhow::Result<()> {
+        let advertise = self.advertise.as_deref();
+        let plan = listeners::plan_elsewhere(&self.listeners, &self.listen, advertise)?;
+        self.security.check_values(&plan)
+    }
+
     /// Names the required settings that are not given, if any.
     pub(super) fn missing(&self) -> Option<String> {
         let required = [

@@ -154,6 +154,28 @@ pub(super) fn plan(
     listen: &str,
     advertise: Option<&str>,
 ) -> anyhow::Result<Plan> {
+    plan_with(settings, listen, advertise, address)
+}
+
+/// For settings of another host, whose names may not resolve here. Each stands for loopback.
+pub(super) fn plan_elsewhere(
+    settings: &ListenerSettings,
+    listen: &str,
+    advertise: Option<&str>,
+) -> anyhow::Result<Plan> {
+    plan_with(settings, listen, advertise, |_, text| {
+        let port = text.rsplit(':').next().unwrap_or_default().parse()?;
+        let loopback = SocketAddr::from(([127, 0, 0, 1], port));
+        Ok(text.parse().unwrap_or(loopback))
+    })
+}
+
+fn plan_with(
+    settings: &ListenerSettings,
+    listen: &str,
+    advertise: Option<&str>,
+    resolve: fn(&str, &str) -> anyhow::Result<SocketAddr>,
+) -> anyhow::Result<Plan> {
     let default = Named(vec![(DEFAULT_LISTENER.to_owned(), listen.to_owned())]);
     let (flag, bound) = match &settings.listeners {
         Some(listeners) => ("listeners", listeners),
@@ -166,7 +188,7 @@ pub(super) fn plan(
     let mut listeners: Vec<PlannedListener> = Vec::new();
     let mut ignores_advertise = advertise.is_some();
     for (name, text) in &bound.0 {
-        let bind = address(&format!("--{flag}"), text)?;
+        let bind = resolve(&format!("--{flag}"), text)?;
         if let Some(other) = listeners.iter().find(|other| overlap(other.bind, bind)) {
             bail!("--listeners gives {} and {name} the same port", other.name);
         }

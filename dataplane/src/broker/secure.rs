@@ -179,6 +179,29 @@ impl SecuritySettings {
         Ok(security)
     }
 
+    /// The checks of [`Self::load`] that need no file. It also refuses a value that no listener uses.
+    pub(super) fn check_values(&self, plan: &Plan) -> anyhow::Result<()> {
+        let check_sasl = |mut sasl: SaslSettings| {
+            sasl.sasl_oauthbearer_jwks_endpoint_ca_location = None;
+            SaslServer::load(&sasl).map(drop)
+        };
+        Authorizer::load(&self.authorizer)?;
+        self.protocols.tls.check_values()?;
+        // Otherwise the listeners may complete the common settings with their own.
+        if !plan.listeners.iter().any(|it| it.has_sasl) {
+            check_sasl(self.protocols.sasl.clone())?;
+        }
+        let (overrides, _) = self.overrides(plan)?;
+        for listener in &plan.listeners {
+            let settings = self.of_listener(listener, &overrides)?;
+            settings.tls.check_values()?;
+            if listener.has_sasl {
+                check_sasl(settings.sasl)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Kafka accepts these too, and a file may have them before the listeners change. But they make an open broker look protected.
     fn unused(&self, plan: &Plan, overrides: &[Override<'_>]) -> Vec<String> {
         let ProtocolSettings { tls, sasl } = &self.protocols;

@@ -44,11 +44,17 @@ pub(super) async fn check_trimmed(
         kept_from = found.get(&copy.partition).copied().unwrap_or(deleted_end);
     }
     let (name, number) = &copy.partition;
+    let range = format!("--partition {number} --before {deleted_end}");
+    // A topic's name needs no quotes, but it may look like a flag.
+    let arguments = if name.starts_with('-') {
+        format!("{range} -- {name}")
+    } else {
+        format!("{name} {range}")
+    };
     ensure!(
         deleted_end <= kept_from,
         "the records of {name}-{number} before offset {deleted_end} are deleted here, and would return; \
-         run `millrace topic trim {name} --partition {number} --before {deleted_end}` against the \
-         former source, or add --keep-deleted"
+         run `millrace topic trim {arguments}` against the former source, or add --keep-deleted"
     );
     Ok(())
 }

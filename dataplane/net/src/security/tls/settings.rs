@@ -95,6 +95,14 @@ impl fmt::Debug for Password {
 }
 
 impl TlsSettings {
+    /// The checks that need no file.
+    pub fn check_values(&self) -> anyhow::Result<()> {
+        self.mapping_rules()?;
+        self.protocol_versions()?;
+        self.verifies_host_name()?;
+        self.check_store_types()
+    }
+
     pub(super) fn mapping_rules(&self) -> anyhow::Result<MappingRules> {
         let rules = self.ssl_principal_mapping_rules.as_deref();
         MappingRules::parse(rules.unwrap_or("DEFAULT"))
