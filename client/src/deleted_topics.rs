@@ -3,7 +3,8 @@
 //! Both requests name one resource of type [`RESOURCE_TYPE`]. DescribeConfigs with an empty name
 //! lists the topics as one broker sees them: each config has an id as its name and a JSON object as
 //! its value. With an id as the name, it has a config while the broker has anything of that topic.
-//! IncrementalAlterConfigs for an id sets [`UNDELETE`] to the new name, or sets [`PURGE`].
+//! IncrementalAlterConfigs for an id sets [`PURGE`], or sets [`UNDELETE`] to the new name, and
+//! with it perhaps [`REPLACE`] to the id of the live topic and [`NEW_READERS`] to `true`.
 
 use crate::error::check;
 use crate::{Client, ErrorCode};
@@ -16,6 +17,8 @@ use wire::messages::incremental_alter_configs::{
 
 pub const RESOURCE_TYPE: i8 = 102;
 pub const UNDELETE: &str = "undelete";
+pub const REPLACE: &str = "replace";
+pub const NEW_READERS: &str = "allow.new.readers";
 pub const PURGE: &str = "purge";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +37,20 @@ pub struct DeletedTopic {
     pub bytes: u64,
     /// Those of which this broker has a replica with every committed record.
     pub complete_partitions: Vec<i32>,
+    /// Those of which a broker that is down may have one.
+    pub awaited_partitions: Vec<i32>,
+    /// Whether an undeletion or a restore has given its name to the live topic.
+    pub is_replaced: bool,
+    /// Whether the backup's history reaches back to its deletion.
+    pub is_in_backup: bool,
+}
+
+pub struct Undeletion<'a> {
+    pub id: &'a str,
+    pub name: &'a str,
+    /// The id of the live topic with that name.
+    pub replaced: Option<&'a str>,
+    pub allows_new_readers: bool,
 }
 
 impl DeletedTopic {
@@ -55,27 +72,30 @@ impl Client {
     }
 
     /// The broker must have listed the topic.
-    pub async fn undelete_topic(&mut self, address: &str, id: &str, new_name: &str) -> Result<()> {
-        (self.alter_deleted_topic(address, id, UNDELETE, new_name)).await
+    pub async fn undelete_topic(&mut self, address: &str, wanted: &Undeletion<'_>) -> Result<()> {
+        let mut settings = vec![(UNDELETE, wanted.name)];
+        settings.extend(wanted.replaced.map(|id| (REPLACE, id)));
+        settings.extend(wanted.allows_new_readers.then_some((NEW_READERS, "true")));
+        self.alter_deleted_topic(address, wanted.id, &settings)
+            .await
     }
 
     /// The broker must have listed the topic.
     pub async fn purge_topic(&mut self, address: &str, id: &str) -> Result<()> {
-        self.alter_deleted_topic(address, id, PURGE, "").await
+        self.alter_deleted_topic(address, id, &[(PURGE, "")]).await
     }
 
     async fn alter_deleted_topic(
         &mut self,
         address: &str,
         id: &str,
-        name: &str,
-        value: &str,
+        settings: &[(&str, &str)],
     ) -> Result<()> {
-        let configs = [AlterableConfig {
+        let configs = Vec::from_iter(settings.iter().map(|&(name, value)| AlterableConfig {
             name,
             value: Some(value),
             ..Default::default()
-        }];
+        }));
         let resources = [AlterConfigsResource {
             resource_type: RESOURCE_TYPE,
             resource_name: id,

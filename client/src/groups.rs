@@ -5,6 +5,9 @@ use crate::offsets::{Offsets, TopicPartition};
 use crate::request::BatchedOffsetFetch;
 use crate::{Client, Coordinator};
 use anyhow::{Context, Result, ensure};
+use control_api::groups::StoredMembers;
+use control_api::image::MetadataImage;
+use control_api::succession::Succession;
 use std::collections::BTreeMap;
 use wire::messages::consumer_group_describe::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse,
@@ -313,6 +316,36 @@ pub fn assignment(bytes: &[u8]) -> Result<Vec<TopicPartition>> {
         }
     }
     Ok(partitions)
+}
+
+/// Whether members of the group may hold positions in the logs that had the name before.
+pub fn has_old_positions(
+    members: &StoredMembers,
+    image: &MetadataImage,
+    name: &str,
+    succession: &Succession,
+) -> bool {
+    match members {
+        StoredMembers::Classic(generation) => {
+            let members = generation.members.iter();
+            // Other protocols, such as that of Connect, have assignments of their own.
+            let assignments = members.filter_map(|it| assignment(&it.assignment).ok());
+            assignments.flatten().any(|(topic, _)| topic == name)
+        }
+        StoredMembers::Consumer(consumers) => {
+            let members = consumers.members.iter();
+            let mut owned = members.flat_map(|it| it.assigned.iter().chain(&it.revoking));
+            // The name of a purged topic is no longer known.
+            owned.any(|(topic, _)| {
+                succession.predecessors.contains(topic) || !image.is_live_or_retained(*topic)
+            })
+        }
+        // A share group has no topology, and its members have no positions.
+        StoredMembers::Roster(roster) => {
+            let mut inputs = roster.topology.iter().flat_map(|it| &it.subtopologies).flat_map(|it| it.inputs());
+            !roster.members.is_empty() && inputs.any(|topic| topic == name)
+        }
+    }
 }
 
 #[cfg(test)]

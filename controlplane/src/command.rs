@@ -29,13 +29,14 @@ use control_api::partitions::{InSyncChange, Reassignment};
 use control_api::recovery::{NewEpoch, NewLogStart};
 use control_api::registration::RegistrationWithoutDisk;
 use control_api::replica_health::{DiskGeneration, ReplicaReports};
-use control_api::retained::Purge;
+use control_api::retained::{Deleter, Purge};
 use control_api::security::Endpoint;
 use control_api::security::acl::{Acl, AclFilter};
 use control_api::security::quota::QuotaChange;
 use control_api::security::scram::UserChange;
 use control_api::share::ShareChange;
 use control_api::storage_health::StorageChange;
+use control_api::succession::{NameAssignment, SuccessionReport};
 use control_api::tiering::{ClaimRenewal, TierChange, TopicRestore};
 use control_api::transactions::packing;
 use control_api::transactions::record::TransactionChange;
@@ -99,6 +100,25 @@ pub enum MetaCommand {
         /// Those of them that can be undeleted.
         retained: BTreeSet<TopicId>,
         deleted_ms: i64,
+    },
+    /// As [`MetaCommand::DeleteAndRetainTopics`], but a protected topic is refused.
+    DeleteUnprotectedTopics {
+        topics: Vec<TopicId>,
+        retained: BTreeSet<TopicId>,
+        deleted_ms: i64,
+        by: Deleter,
+    },
+    AssignName {
+        assignment: NameAssignment,
+        now_ms: i64,
+    },
+    AdvanceSuccession(SuccessionReport),
+    /// As [`MetaCommand::AlterConfigs`], unless the configs that protection depends on have changed
+    /// since the leader checked them. It then fails with `Unavailable`.
+    AlterCheckedConfigs {
+        changes: Vec<ConfigChange>,
+        list_defaults: BTreeMap<String, String>,
+        fingerprint: u32,
     },
     PurgeTopics(Purge),
     RecordMarkers(Vec<(PartitionId, Marker)>),
@@ -205,6 +225,10 @@ formats! {
         133 CreateTopics(Vec<NewTopic>),
         134 DeleteTopics(Vec<TopicId>),
         229 DeleteAndRetainTopics { topics: Vec<TopicId>, retained: BTreeSet<TopicId>, deleted_ms: i64 },
+        239 DeleteUnprotectedTopics { topics: Vec<TopicId>, retained: BTreeSet<TopicId>, deleted_ms: i64, by: Deleter },
+        240 AssignName { assignment: NameAssignment, now_ms: i64 },
+        241 AdvanceSuccession(SuccessionReport),
+        242 AlterCheckedConfigs { changes: Vec<ConfigChange>, list_defaults: BTreeMap<String, String>, fingerprint: u32 },
         230 PurgeTopics(Purge),
         231 RecordMarkers(Vec<(PartitionId, Marker)>),
         233 ClearMarkers { partition: PartitionId, markers: Vec<Marker> },
@@ -267,6 +291,10 @@ impl Command for MetaCommand {
             | MetaCommand::RaiseFeatureLevel(_) => Level(1),
             MetaCommand::UnregisterBroker(_) => Level(2),
             MetaCommand::AdmitBroker(_) => Level::SAFE_DEFAULTS,
+            MetaCommand::DeleteUnprotectedTopics { .. }
+            | MetaCommand::AssignName { .. }
+            | MetaCommand::AdvanceSuccession(_)
+            | MetaCommand::AlterCheckedConfigs { .. } => Level::GUARDED_RESTORES,
             MetaCommand::DeleteAndRetainTopics { .. }
             | MetaCommand::PurgeTopics(_)
             | MetaCommand::RecordMarkers(_)
@@ -294,6 +322,9 @@ impl Command for MetaCommand {
             MetaCommand::ChangeTiers { .. }
             | MetaCommand::RenewStoreClaim(_)
             | MetaCommand::RestoreTopic(_) => Level::TIERING,
+            MetaCommand::ChangeBackup(BackupChange::CancelReplacement(_)) => {
+                Level::GUARDED_RESTORES
+            }
             MetaCommand::ChangeBackup(_) => Level::SAFE_DEFAULTS,
             MetaCommand::ChangeMirror { .. } | MetaCommand::AddMirroredTopics { .. } => {
                 Level::MIRRORS

@@ -46,6 +46,7 @@ mod safe_writes;
 mod security;
 mod share;
 mod storage_health;
+mod succession;
 mod tiering;
 mod transactions;
 mod values;
@@ -125,6 +126,7 @@ fn every_version_of_everything_is_still_read() {
             vec![level_11::reversal::request()],
             safe_defaults::requests(),
             retained::requests(),
+            succession::requests(),
             restores::requests(),
         ]
         .concat(),
@@ -160,6 +162,7 @@ fn every_version_of_everything_is_still_read() {
         .chain(tiering::events())
         .chain([backup::event(), restores::event()])
         .chain(retained::events())
+        .chain(succession::events())
         .chain(mirror::events());
     check("event", all_events.collect(), &mut known);
     // They have events and images in them, whose own forms have changed since.
@@ -187,6 +190,7 @@ fn every_version_of_everything_is_still_read() {
             vec![safe_defaults::command()],
             partial_failures::commands(),
             retained::commands(),
+            succession::commands(),
         ]
         .concat(),
         &mut known,
@@ -237,6 +241,7 @@ fn every_version_of_everything_is_still_read() {
             partial_failures::STATE,
             safe_defaults::STATE,
             retained::STATE,
+            succession::STATE,
             retained::UNDELETED_STATE,
         ]
         .map(str::to_owned),

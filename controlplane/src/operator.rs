@@ -39,7 +39,7 @@ mod verdict;
 mod waiting;
 
 pub use answers::{Answer, Form};
-pub use backup::{PlannedDeletion, TopicRestoreRequest};
+pub use backup::{LostCopiesRequest, PlannedDeletion, load_lost_copies};
 pub use balancer::{balancer_status, set_balancer_mode, set_maintenance, set_manual_topics};
 pub use broker_client::ask_brokers;
 pub use brokers::{admit_broker, remove_broker};
@@ -52,9 +52,8 @@ pub use quorum_backup::{back_up_quorum, check_unformed, form_restored, wait_for_
 pub use status::ClusterStatus;
 pub use storage_health::losses;
 pub use table::Table;
-pub use tiering::restore_topic;
 pub use time::{describe_gap, format_time, parse_past_time, parse_restore_time, parse_time};
-pub use topic_restore::{TimeRestoreRequest, restore_topic_at};
+pub use topic_restore::{RestoreTarget, TimeRestoreRequest, cancel_replacement, restore_topic_at};
 pub use topics::describe_topic;
 pub use users::{create_first_user, create_user, delete_user, list_users};
 pub use verdict::{Health, PartitionState, Replication};

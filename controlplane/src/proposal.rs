@@ -11,10 +11,8 @@ mod protection;
 mod share_locks;
 mod tiering;
 
-pub(crate) use self::protection::check_unprotected;
-
 use self::config_size::ConfigBudget;
-use crate::meta::{check_topic_name, config_items as items, find_configs};
+use crate::meta::{check_loaded_name, config_items as items, find_configs};
 use config_tables::Configs;
 use config_tables::backup::BackupConfig;
 use config_tables::balancer::LEADER_RACKS;
@@ -243,7 +241,7 @@ fn settle_topic(
     if !(offsets_topic::is_enabled(image) && offsets_topic::is_offsets_topic(&new.name, new.id)) {
         check_not_reserved(&new.name)?;
     }
-    check_topic_name(image, &new.name)?;
+    check_loaded_name(image, &new.name)?;
     for (name, value) in &new.configs {
         budget.admit(0, value.len())?;
         Table::Topic.check(name, value)?;

@@ -324,7 +324,6 @@ def test_a_paused_backup_restores_its_last_cut_and_a_lost_partition(objects, tmp
         cluster.produce("events", range(10))
         commit(3)
         cluster.wait_for_backup()
-        assert "--from-backup" in cluster.execute("controller", "restore-topic", "events", "--as", "rescued").stderr
         cluster.kill("broker", 1)
         forget_memory(cluster.data / "broker-1")
         shutil.rmtree(cluster.data / "broker-1")
@@ -344,7 +343,7 @@ def test_a_paused_backup_restores_its_last_cut_and_a_lost_partition(objects, tmp
         assert keys(cluster, "events") == [list(range(20, 25))]
         with consumer(cluster, "readers") as group:
             assert group.committed([TopicPartition("events", 0)], 60)[0].offset == 3
-        assert "before they lost records" in cluster.administer("restore-topic", "events", "--as", "rescued")
+        assert "before they lost records" in cluster.operate("topic", "restore", "events", "--lost", "--as", "rescued").stdout.decode()
         assert keys(cluster, "rescued") == [list(range(10))]
 
 

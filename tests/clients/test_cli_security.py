@@ -242,6 +242,14 @@ def test_a_deleted_topic_is_guarded_by_the_acls_of_its_name(secured, topic):
         assert f"{operation} on the deleted topic" in error(*undelete)
         secured.create_acls(acl("ursula", operation, "Topic", topic))
     assert "Create on the new name" in error("topic", "undelete", topic, *ursula)
+
+    # She got her permissions only after the deletion, as a name's next owner does.
+    secured.create_acls(acl("ursula", "Create", "Topic", topic))
+    for command in (undelete, ["topic", "undelete", topic, *ursula], ["topic", "undelete", topic, *admin]):
+        assert "User:ursula may read topic" in error(*command)
+    assert "Alter on the cluster" in error(*undelete, "--allow-new-readers")
+    output("topic", "undelete", topic, "--allow-new-readers", *admin)
+    output("topic", "delete", topic, *ursula)
     output(*undelete)
 
 

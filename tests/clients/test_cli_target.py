@@ -116,7 +116,8 @@ def test_a_mixed_target_is_refused(shell, ids, line):
 def test_a_mixed_profile_permits_only_reads(shell):
     changes = """topic delete orders; topic produce orders; topic consume orders -e -g a; group delete a; user delete a; txn abort a
         group reset-offsets a --to-latest --execute; cluster config --unset a; partition elect; quota set --user a producer_byte_rate=1
-        acl delete --matching --topic a; balancer mode off; reassign a --brokers 1; quorum remove 9; features --raise 1; restore-topic a
+        acl delete --matching --topic a; balancer mode off; reassign a --brokers 1; quorum remove 9; features --raise 1
+        topic restore a --cancel; topic undelete a
         losses --acknowledge; mirror delete a; mirror promote a; mirror promote a --force; mirror pause a; mirror resume a"""
     for command in changes.replace("\n", ";").split(";"):
         assert shell(f"millrace {command} --profile mixed", 1).stderr.startswith("millrace: the target mixes"), command

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 
 import confluent_kafka
 import pytest
-from confluent_kafka import TopicPartition
+from confluent_kafka import OFFSET_INVALID, TopicPartition
 from confluent_kafka.admin import AdminClient
 
 import hosts
@@ -110,7 +110,8 @@ def test_what_compaction_retention_and_trimming_have_removed_is_restored(site):
         assert done.returncode == 0 and json.loads(done.stdout)["problems"] == [], done
         assert keys(site, f"{name}-before") == [list(range(20 if name == "trimmed" else 0, 70))]
         assert site.produce(f"{name}-before", [70]) == [70]
-    assert (committed(site, "billing", "expired-before"), committed(site, "later", "compacted-before")) == (30, 70)
+    # Offsets on a copy would be a lag of groups that never read it.
+    assert committed(site, "billing", "expired-before") == committed(site, "later", "compacted-before") == OFFSET_INVALID
     assert "cleanup.policy=compact" in topic_command(site, "config", "compacted-before", "--export")
 
     assert len(result("topic", "describe", "trimmed-before", "-b", site.bootstrap)["partitions"]) == 1
@@ -122,10 +123,10 @@ def test_what_compaction_retention_and_trimming_have_removed_is_restored(site):
 
     topic_command(site, "delete", "trimmed")
     # A restore that was completed is not mistaken for an interrupted one.
-    for _ in range(2):
+    for offset in (70, 71):
         assert restore(site, "trimmed", before, "--replace", "--yes").returncode == 0
         assert keys(site, "trimmed") == [list(range(20, 70))]
-        site.produce("trimmed", [70])
+        assert site.produce("trimmed", [70]) == [offset]
     topic_command(site, "delete", "expired", "--purge", "--yes")
     assert "no topic that exists" in refusal(restore(site, "expired", before, "--as", "other"))
 
@@ -176,15 +177,15 @@ def test_a_replacement_is_throttled_can_be_repeated_and_keeps_its_name_from_a_pr
     site.configure("balancer.bytes.per.second=1000")
     assert "continues" in refusal(restore(site, "prices", before, "--replace", "--yes", "--wait-seconds", 6))
     assert keys(site, "prices", 2) == [list(range(30))] * 2
+    assert "restoring" not in topic_command(site, "list")
     assert "continue that with --at" in refusal(restore(site, "prices", before - 1, "--replace", "--yes"))
     site.configure("balancer.bytes.per.second=100000000")
 
-    commit(site, "late", "prices", 3)
-    for group in ("billing", "uncommitted"):
-        with consumer(site, group) as member:
-            member.subscribe(["prices"])
-            wait_until(lambda member=member: member.poll(0.2) or member.assignment(), "the assignment")
-            assert f"the groups {group} have members" in refusal(restore(site, "prices", before, "--replace", "--yes"))
+    with consumer(site, "uncommitted") as member:
+        member.subscribe(["prices"])
+        wait_until(lambda: member.poll(0.2) or member.assignment(), "the assignment")
+        assert "no offsets there: uncommitted." in refusal(restore(site, "prices", before, "--replace", "--yes"))
+    assert "restoring" not in output("group", "describe", "billing", "-b", site.bootstrap).decode()
     commit(site, "late", "prices", 15)
     commit(site, "later", "prices", 25)
 
@@ -199,6 +200,7 @@ def test_a_replacement_is_throttled_can_be_repeated_and_keeps_its_name_from_a_pr
         assert done.returncode == 0, done
     assert keys(site, "prices", 2) == [list(range(20))] * 2
     assert [committed(site, group, "prices") for group in ("billing", "late", "later")] == [12, 15, 20]
+    assert site.produce("prices", [30], 2) == [30, 30]
     configs = [it for it in topic_command(site, "config", "prices", "--export").splitlines() if not it.startswith("#")]
     assert configs == ["deletion.protection=true", "max.message.bytes=777777"]
 
@@ -283,31 +285,6 @@ def test_a_cluster_is_restored_to_a_time_without_the_topics_that_were_purged(sit
     assert "purged" not in topic_command(site, "list")
 
 
-def test_a_replacement_is_not_erased_on_a_disk_that_is_short_of_space(s3, tmp_path):
-    (disk := tmp_path / "disk").mkdir()
-    (store := tmp_path / "store").mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1g", "tmpfs", disk], check=True)
-    try:
-        with BackupSite(disk / "cluster", 9092, 1, {"tiered_store": store}) as site:
-            site.start_with_backup()
-            site.create_topic("prices", 1, [])
-            site.produce("prices", range(20))
-            commit(site, "billing", "prices", 20)
-            before = backed_up_time(site)
-            subprocess.run(["fallocate", "-l", "550m", disk / "ballast"], check=True)
-            with consumer(site, "billing") as member:
-                member.subscribe(["prices"])
-                wait_until(lambda: member.poll(0.2) or member.assignment(), "the assignment")
-                assert "have members" in refusal(restore(site, "prices", before, "--replace", "--yes"))
-            # As if the command was interrupted after its deletions.
-            topic_command(site, "delete", "restoring.prices", "prices")
-            wait_until(lambda: "erased replicas" in site.log_file("broker", 1).read_text(), "the old topic to be erased")
-            assert restore(site, "prices", before, "--replace", "--yes").returncode == 0
-            assert keys(site, "prices") == [list(range(20))]
-    finally:
-        subprocess.run(["umount", "--lazy", disk], check=True)
-
-
 def test_a_time_while_the_backup_was_paused_is_refused(site):
     site.create_topic("orders", 1, [])
     site.wait_for_backup()
@@ -325,3 +302,42 @@ def test_a_time_while_the_backup_was_paused_is_refused(site):
     assert "restoring" not in topic_command(site, "list")
     assert restore(site, "orders", after, "--as", "copy").returncode == 0
     assert keys(site, "orders") == keys(site, "copy") == [list(range(10))]
+
+
+@pytest.mark.parametrize("site", [3], indirect=True)
+def test_another_replica_goes_on_with_a_load_and_no_election_is_unclean(site):
+    site.create_topic("prices", 1, [])
+    # The second piece waits for the throttle.
+    site.produce("prices", range(10))
+    site.wait_for_backup()
+    site.produce("prices", range(10, 20))
+    before = backed_up_time(site)
+    site.configure("balancer.bytes.per.second=1000")
+    for options in (["--replace", "--yes"], ["--as", "copy"]):
+        assert "continues" in refusal(restore(site, "prices", before, *options, "--wait-seconds", 4))
+    assert site.operate("topic", "restore", "prices", "--cancel").returncode == 0
+    client = AdminClient({"bootstrap.servers": site.all_brokers, "log_level": 2})
+    leader = wait_until(lambda: max(client.list_topics("copy", SECONDS_MAX).topics["copy"].partitions[0].leader, 0), "a leader")
+    site.kill("broker", leader)
+    site.configure("balancer.bytes.per.second=100000000")
+    done = restore(site, "prices", before, "--as", "copy")
+    assert done.returncode == 0, done
+    site.spawn("broker", leader)
+    site.wait_ready("broker", leader)
+    assert keys(site, "copy") == [list(range(20))]
+    site.wait_until_healthy()
+    pages = "".join(site.http("controller", number, "/metrics", SECONDS_MAX) for number in site.numbers)
+    assert set(re.findall(r"^kafka_controller_controllerstats_uncleanleaderelections_total\S* (\d+)", pages, re.MULTILINE)) == {"0"}
+
+
+def test_a_deleted_topic_comes_from_the_backup_after_a_restore_of_the_cluster(site):
+    site.create_topic("orders", 1, [])
+    site.produce("orders", range(10))
+    commit(site, "billing", "orders", 4)
+    backed_up_time(site)
+    topic_command(site, "delete", "orders")
+    backed_up_time(site)
+    site.restore_all()
+    done = site.operate("topic", "undelete", "orders", "-b", site.bootstrap)
+    assert done.returncode == 0 and b"the records come from the backup" in done.stderr, done
+    assert (keys(site, "orders"), committed(site, "billing", "orders")) == ([list(range(10))], 4)

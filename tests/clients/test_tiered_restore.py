@@ -14,7 +14,7 @@ from confluent_kafka import TopicPartition
 import hosts
 import seaweedfs
 from launcher import Launcher, as_flags, forget_memory, wait_until
-from millrace_command import output, result, run
+from millrace_command import error, output, result, run
 from release_cluster import current_programs
 from test_tiered_storage import PADDING, keys
 
@@ -263,9 +263,10 @@ def test_a_deleted_topic_is_restored_with_its_uploaded_records(site):
     cluster.start()
     cluster.wait_for_snapshot(0)
 
-    assert "these can be restored: events" in cluster.execute("controller", "restore-topic", "evens").stderr
-    assert "choose another name with --as" in cluster.execute("controller", "restore-topic", "events").stderr
-    assert "not restored: the records that had not been" in cluster.administer("restore-topic", "events", "--as", "before")
+    undelete = ["topic", "undelete", "events", "-b", cluster.bootstrap]
+    assert "choose another name with --as" in error(*undelete)
+    assert "restores only the records of topic events that are in tiered storage" in error(*undelete, "--as", "before")
+    output(*undelete, "--as", "before", "--yes")
     found = keys(cluster, "before", 2)
     assert all(len(it) >= 100 and it == list(range(len(it))) for it in found)
     assert cluster.produce("before", [0]) == [len(found[0])]
@@ -281,5 +282,5 @@ def test_a_retained_topic_comes_back_with_both_tiers(site):
     output("topic", "delete", "events", "-b", cluster.bootstrap)
     cluster.stop()
     cluster.start()
-    assert "and its groups' offsets" in cluster.administer("restore-topic", "events", "--as", "before")
+    output("topic", "undelete", "events", "--as", "before", "-b", cluster.bootstrap)
     assert keys(cluster, "before") == [list(range(120))]

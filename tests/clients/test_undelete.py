@@ -1,11 +1,12 @@
 """Deleted topics stay for a day: `topic undelete`, `list --deleted`, `delete --purge`, and the guards."""
 
 import os
+from concurrent.futures import ThreadPoolExecutor, wait
 from datetime import datetime, timedelta
 from glob import glob
 
 import pytest
-from confluent_kafka import KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
 
 from cluster import running_cluster, wait_until
@@ -132,6 +133,81 @@ def test_a_transaction_that_commits_meanwhile_is_kept_and_an_open_one_is_aborted
     assert output("topic", "consume", topic, "--count", 2) == b"committed\nplain\n"
     with pytest.raises(KafkaException):
         producers["open"].commit_transaction(SECONDS_MAX)
+
+
+def write(producer, topic, prefix, count):
+    """Returns the last offset."""
+    reports = []
+    for number in range(count):
+        producer.produce(topic, f"{prefix}-{number}", partition=0, on_delivery=lambda failure, it: reports.append(failure or it.offset()))
+    assert producer.flush(SECONDS_MAX) == 0
+    assert all(isinstance(it, int) for it in reports), reports
+    return reports[-1]
+
+
+@pytest.mark.parametrize(("protocol", "is_replaced"), [("classic", True), ("classic", False), ("consumer", True)])
+def test_running_clients_follow_a_name_back_to_its_deleted_topic(cluster, topic, protocol, is_replaced):
+    settings = {"bootstrap.servers": cluster.all_brokers, "topic.metadata.refresh.interval.ms": 500, "log_level": 2}
+    producer = Producer(settings | NO_CREATION | {"enable.idempotence": True})
+    member = Consumer(settings | {"group.id": topic, "group.protocol": protocol, "auto.offset.reset": "earliest"})
+    seen = []
+
+    def read_until(value):
+        wait_until(lambda: seen.extend(it.value() for it in member.consume(1000, 0.2) if not it.error()) or value in seen, str(value))
+
+    output("topic", "create", topic)
+    write(producer, topic, "read", 10)
+    member.subscribe([topic])
+    read_until(b"read-9")
+    member.commit(asynchronous=False)
+    member.pause(member.assignment())
+    member.poll(1)
+    write(producer, topic, "unread", 90)
+    output("topic", "delete", topic)
+    (old,) = deleted(topic)
+    output("topic", "create", topic)
+    write(producer, topic, "interim", 50)
+    member.resume(member.assignment())
+    read_until(b"interim-49")
+    member.commit(asynchronous=False)
+    assert write(producer, topic, "more", 100) == 149
+
+    if is_replaced:
+        assert "add --replace" in error("topic", "undelete", topic)
+        output("topic", "undelete", topic, "--replace", "--yes")
+        assert "has replaced the deleted one" in error("topic", "undelete", topic, "--replace", "--yes")
+    else:
+        output("topic", "delete", topic)
+        output("topic", "undelete", old["id"])
+    assert write(producer, topic, "new", 1) == 150
+    read_until(b"new-0")
+    read_until(b"unread-0")
+    read_until(b"unread-89")
+    member.close()
+    assert seen.count(b"read-9") == 1
+
+
+def test_a_replacement_aborts_open_transactions_and_names_a_group_that_cannot_rejoin(cluster, topic):
+    output("topic", "create", topic)
+    output("topic", "delete", topic)
+    output("topic", "create", topic)
+    producer = Producer({"bootstrap.servers": cluster.all_brokers, "transactional.id": topic, "transaction.timeout.ms": 600_000})
+    producer.init_transactions(SECONDS_MAX)
+    producer.begin_transaction()
+    write(producer, topic, "open", 1)
+    job = Consumer({"bootstrap.servers": cluster.all_brokers, "group.id": f"job-{topic}"})
+    with ThreadPoolExecutor() as pool:
+        job.commit(offsets=[TopicPartition(topic, 0, 1)], asynchronous=False)
+        refused = pool.submit(error, "topic", "undelete", topic, "--replace", "--yes")
+        while wait([refused], 0.2).not_done:
+            job.commit(offsets=[TopicPartition(topic, 0, 1)], asynchronous=False)
+    assert f"assign partitions to themselves: job-{topic}." in refused.result()
+    job.close()
+    output("group", "delete", f"job-{topic}", "--yes")
+    output("topic", "undelete", topic, "--replace", "--yes")
+    wait_until(lambda: b"Ongoing" not in output("transaction", "describe", topic), "the abort")
+    with pytest.raises(KafkaException):
+        producer.commit_transaction(SECONDS_MAX)
 
 
 def test_a_topic_comes_back_after_a_broker_was_replaced(cluster, topic):

@@ -3,7 +3,7 @@
 use super::args::{
     AskArgs, BalancerArgs, BalancerCommand, BrokersArgs, BrokersCommand, ConfigsCommand,
     DeleteBackupArgs, FeaturesArgs, LossesArgs, MoveArgs, QuorumCommand, ReassignArgs,
-    ReplicasArgs, RestoreTopicArgs, TopicNames, UserCommand,
+    ReplicasArgs, TopicNames, UserCommand,
 };
 use super::deletions;
 use crate::output::{self, StdoutClosed};
@@ -18,7 +18,7 @@ use control_api::ids::BrokerId;
 use control_api::level::Level;
 use control_api::message::QuorumChange;
 use control_api::security::scram::ScramMechanism;
-use controlplane::operator::{self, Answer, Form, Move, PlannedDeletion, TopicRestoreRequest};
+use controlplane::operator::{self, Answer, Form, Move, PlannedDeletion};
 use process_support::parse::Addresses;
 use process_support::printable::printable_lines;
 use rustix::fs::Mode;
@@ -117,19 +117,6 @@ pub(super) async fn status(args: AskArgs, shows_raft: bool) -> anyhow::Result<Ex
     let form = form(args.json);
     let status = operator::ClusterStatus::read(&client(args)?, &controllers).await?;
     Ok(show(status.answer(form, shows_raft)))
-}
-
-pub(super) async fn restore_topic(args: RestoreTopicArgs) -> anyhow::Result<ExitCode> {
-    let request = TopicRestoreRequest {
-        name: &args.name,
-        new_name: args.new_name.as_ref().unwrap_or(&args.name),
-        from_backup: args.from_backup,
-        partitions: args.partitions,
-        wait: Duration::from_secs(args.wait_seconds),
-    };
-    let form = form(args.ask.json);
-    let restored = operator::restore_topic(&client(args.ask)?, &request, form).await;
-    restored.map(show)
 }
 
 /// `confirm` gets what the command is about to do.

@@ -114,27 +114,6 @@ pub(super) struct BucketArgs {
 }
 
 #[derive(Args)]
-pub(crate) struct RestoreTopicArgs {
-    /// Name of the topic
-    pub(super) name: String,
-    /// Restore it under this name
-    #[arg(long = "as", value_name = "NAME")]
-    pub(super) new_name: Option<String>,
-    /// Load the continuous backup's copy of a live topic, even if it has lost no records
-    #[arg(long)]
-    pub(super) from_backup: bool,
-    /// Load only these partitions from the backup, and leave the others empty [default: all]
-    #[arg(long = "partition", value_name = "N,...", value_delimiter = ',')]
-    #[arg(value_parser = parse::number(0..=u32::MAX))]
-    pub(super) partitions: Option<Vec<u32>>,
-    /// How long to wait for a load, in seconds or with a unit. After a timeout it continues, and you can repeat the command
-    #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = parse::duration(SECONDS, 1..=u64::from(u32::MAX)))]
-    pub(super) wait_seconds: u64,
-    #[command(flatten)]
-    pub(super) ask: AskArgs,
-}
-
-#[derive(Args)]
 pub(crate) struct DeleteBackupArgs {
     /// Delete only the copies of records that leaders have lost. The backup can keep running
     #[arg(long)]

@@ -302,7 +302,9 @@ fn describe_lost(snapshot: &Snapshot, restored: &Restored) -> Vec<String> {
     }));
     lost.extend(snapshot.partitions_with_lost_copies().iter().map(|key| {
         let name = partition_name(image, *key);
-        format!("the records that {name} had lost before; `millrace restore-topic` loads them")
+        format!(
+            "the records that {name} had lost before; `millrace topic restore --lost` loads them"
+        )
     }));
     let erased = snapshot.erased_topics.iter();
     lost.extend(erased.map(|name| format!("topic {name}, which has been erased since")));

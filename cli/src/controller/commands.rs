@@ -5,7 +5,7 @@ use super::admin::{self, check_target, on_runtime};
 use super::args::{
     AskArgs, BackupArgs, BalancerArgs, BalancerCommand, BrokersArgs, BrokersCommand,
     DeleteBackupArgs, FeaturesArgs, LossesArgs, QuorumCommand, ReassignArgs, ReplicasArgs,
-    RestoreArgs, RestoreTopicArgs,
+    RestoreArgs,
 };
 use super::status_wait;
 use super::{bucket_restore, mirror, quorum_restore};
@@ -46,8 +46,6 @@ pub(crate) enum Command {
     Backup(BackupArgs),
     /// Form a cluster on empty controllers, from the brokers' metadata or from the object store
     Restore(Confirmed<RestoreArgs>),
-    /// Bring back a deleted topic, or load the records that a topic has lost from the backup
-    RestoreTopic(RestoreTopicArgs),
     /// Delete a paused continuous backup from the object store
     DeleteBackup(Confirmed<DeleteBackupArgs>),
     /// Copy topics from Kafka or another Millrace cluster at the same offsets, and take them over
@@ -173,10 +171,6 @@ pub(crate) fn run(command: Command, sources: &Sources) -> Result<ExitCode> {
             let cluster = check_target(&mut it.args.ask, sources, Access::Change)?;
             let confirm = |effect: &str| it.confirmation.ask(&cluster, effect);
             on_runtime(admin::delete_backup(it.args, confirm))
-        }
-        Command::RestoreTopic(mut args) => {
-            check_target(&mut args.ask, sources, Access::Change)?;
-            on_runtime(admin::restore_topic(args))
         }
     }
 }

@@ -26,6 +26,7 @@ mod subscription;
 mod template;
 pub(crate) mod time_search;
 mod trim;
+mod undelete;
 
 use crate::client_options::ClientOptions;
 use crate::configs::{self, ConfigOptions};
@@ -74,8 +75,8 @@ enum Command {
     /// Delete topics. By default they can be undeleted for a day
     Delete(admin::Delete),
     /// Bring back a deleted topic with its records, its configs and its groups' offsets
-    Undelete(deleted::Undelete),
-    /// Restore a topic to an earlier time from the continuous backup, with its configs and its groups' offsets
+    Undelete(Box<undelete::Undelete>),
+    /// Restore a topic from the continuous backup: to an earlier time, or with the records that it has lost
     Restore(Box<TopicRestoreArgs>),
     /// Delete the oldest records of a topic
     #[command(aliases = ["delete-records", "trim-prefix"])]
@@ -132,7 +133,7 @@ fn dispatch(arguments: Arguments, sources: &Sources) -> anyhow::Result<()> {
             Command::Create(options) => admin::create(client, cluster, options, format).await,
             Command::Restore(_) => unreachable!("it needs no broker"),
             Command::List { deleted: true } => deleted::list(client, format).await,
-            Command::Undelete(options) => deleted::undelete(client, cluster, options, format).await,
+            Command::Undelete(options) => undelete::run(client, cluster, options, format).await,
             Command::List { deleted: false } => inspect::list(client, format).await,
             Command::Describe(options) => inspect::describe(client, options, format).await,
             Command::DescribeStorage { topic } => storage::describe(client, topic, format).await,

@@ -424,6 +424,10 @@ pub fn is_reserved_topic(name: &str) -> bool {
 pub static HANDOVER_KEY: ConfigKey = string("mirror.handover", "", &[], None)
     .documented("The topic that this one is or was a copy of, and its cut.");
 
+/// Of a broker. As in Kafka, it is listed only where it is set.
+pub static ALLOW_EVERYONE_KEY: ConfigKey = string("allow.everyone.if.no.acl.found", "", &[], None)
+    .documented("Every client may use a resource that no ACL applies to.");
+
 /// DescribeConfigs returns this and the next key only if the request names one of them.
 pub static REMOTE_BYTES_KEY: ConfigKey = string("remote.log.bytes", "", &[], None)
     .documented("The size of the topic's records in the object store.");

@@ -14,8 +14,15 @@ use std::collections::BTreeMap;
 pub const LOST_TOPICS_MAX: usize = 1_000;
 /// A loaded partition's first leader epoch is so far above the last one of its source.
 pub const LOAD_EPOCH_MARGIN: i32 = 10_000;
-pub const REPLACEMENT_PREFIX: &str = "restoring.";
+/// No client can create a name with a `+`.
+pub const REPLACEMENT_PREFIX: &str = "restoring+";
 const TOPIC_NAME_BYTES_MAX: usize = 249;
+
+/// Whether this is the name of a replacement. No client may see or use such a topic.
+#[inline]
+pub fn is_hidden(name: &str) -> bool {
+    name.starts_with(REPLACEMENT_PREFIX)
+}
 
 /// The name under which the replacement of a topic is loaded.
 pub fn replacement_name(name: &str) -> String {
@@ -212,6 +219,8 @@ pub enum BackupChange {
         partitions: u32,
     },
     CompleteRestore(TopicId),
+    /// From feature level 13 on. It fails once the replacement has got its name.
+    CancelReplacement(TopicId),
 }
 
 impl BackupImage {

@@ -96,6 +96,8 @@ impl MetadataImage {
             archived_entry("backup", &self.backup),
             sum(self.deleted_topics.keys().map(|id| self.deleted_entry(*id))),
             sum((self.retained_topics.keys()).map(|id| self.retained_entry(*id))),
+            sum(self.deletions.keys().map(|id| self.deletion_entry(*id))),
+            sum(self.successions.keys().map(|id| self.succession_entry(*id))),
             sum(self.undeletions.keys().map(|id| self.undeletion_entry(*id))),
             sum(self.mirrors.by_name.keys().map(|it| self.mirror_entry(it))),
             sum(self
@@ -179,6 +181,8 @@ impl MetadataImage {
             MetadataEvent::BackupChanged(_) => archived_entry("backup", &self.backup),
             MetadataEvent::DeletedTopicChanged { topic, .. } => self.deleted_entry(*topic),
             MetadataEvent::RetainedTopicChanged { topic, .. } => self.retained_entry(*topic),
+            MetadataEvent::DeletionChanged { topic, .. } => self.deletion_entry(*topic),
+            MetadataEvent::SuccessionChanged { topic, .. } => self.succession_entry(*topic),
             MetadataEvent::UndeletionChanged { topic, .. } => self.undeletion_entry(*topic),
             MetadataEvent::MirrorChanged { name, .. } => self.mirror_entry(name),
             MetadataEvent::MirroredTopicChanged { topic, .. } => self.mirrored_entry(*topic),
@@ -204,6 +208,16 @@ impl MetadataImage {
 
     fn retained_entry(&self, id: TopicId) -> u64 {
         archived_entry("retained topic", &self.retained_topics.get(&id).cloned())
+    }
+
+    fn deletion_entry(&self, id: TopicId) -> u64 {
+        let record = self.deletions.get(&id).map(|it| (id, it.clone()));
+        archived_entry("deletion", &record)
+    }
+
+    fn succession_entry(&self, id: TopicId) -> u64 {
+        let record = self.successions.get(&id).map(|it| (id, it.clone()));
+        archived_entry("succession", &record)
     }
 
     fn undeletion_entry(&self, id: TopicId) -> u64 {

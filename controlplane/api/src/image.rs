@@ -3,7 +3,7 @@
 //! The control plane's state machine turns commands into events; a broker applies the same events to its own copy, in log
 //! order. A copy at index N is therefore the same everywhere.
 
-use crate::backup::BackupImage;
+use crate::backup::{BackupImage, is_hidden};
 use crate::codec::{CodecError, check_level};
 use crate::compat::mirrored_topic::TopicChangedV1;
 use crate::ids::{
@@ -14,11 +14,12 @@ use crate::map::Map;
 use crate::mirror::{Mirror, MirrorImage, MirroredTopic};
 use crate::replica_state::ReplicaState;
 use crate::restored::RestoreImage;
-use crate::retained::{RetainedTopic, Undeletion};
+use crate::retained::{Deletion, RetainedTopic, Undeletion};
 use crate::security::acl::{AclEntry, ResourcePattern};
 use crate::security::quota::{QuotaEntity, QuotaKey, QuotaValue};
 use crate::security::scram::{ScramCredential, ScramMechanism};
 use crate::security::{Endpoint, SecurityImage};
+use crate::succession::Succession;
 use crate::tiering::{DeletedTopic, StoreClaims};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,6 +81,10 @@ pub struct MetadataImage {
     pub retained_topics: Map<TopicId, RetainedTopic>,
     /// Empty below [`Level::RETAINED_TOPICS`].
     pub undeletions: Map<TopicId, Undeletion>,
+    /// Empty below [`Level::GUARDED_RESTORES`].
+    pub deletions: Map<TopicId, Deletion>,
+    /// Empty below [`Level::GUARDED_RESTORES`].
+    pub successions: Map<TopicId, Succession>,
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
@@ -224,6 +229,14 @@ pub enum MetadataEvent {
         topic: TopicId,
         record: Option<RetainedTopic>,
     },
+    DeletionChanged {
+        topic: TopicId,
+        record: Option<Deletion>,
+    },
+    SuccessionChanged {
+        topic: TopicId,
+        record: Option<Succession>,
+    },
     UndeletionChanged {
         topic: TopicId,
         record: Option<Undeletion>,
@@ -264,6 +277,8 @@ crate::formats! {
             was [1 below 12: TopicChangedV1],
         110 BackupChanged(BackupImage),
         111 RetainedTopicChanged { topic: TopicId, record: Option<RetainedTopic> },
+        114 DeletionChanged { topic: TopicId, record: Option<Deletion> },
+        115 SuccessionChanged { topic: TopicId, record: Option<Succession> },
         112 UndeletionChanged { topic: TopicId, record: Option<Undeletion> },
         113 ManualTopicSet { topic: TopicId, is_manual: bool },
     }
@@ -426,6 +441,14 @@ impl MetadataImage {
                 Some(record) => self.retained_topics.insert(*topic, record.clone()),
                 None => drop(self.retained_topics.remove(topic)),
             },
+            MetadataEvent::DeletionChanged { topic, record } => match record {
+                Some(record) => self.deletions.insert(*topic, record.clone()),
+                None => drop(self.deletions.remove(topic)),
+            },
+            MetadataEvent::SuccessionChanged { topic, record } => match record {
+                Some(record) => self.successions.insert(*topic, record.clone()),
+                None => drop(self.successions.remove(topic)),
+            },
             MetadataEvent::UndeletionChanged { topic, record } => match record {
                 Some(record) => self.undeletions.insert(*topic, record.clone()),
                 None => drop(self.undeletions.remove(topic)),
@@ -456,6 +479,11 @@ impl MetadataImage {
     /// The topic of that name.
     pub fn topic(&self, name: &str) -> Option<&TopicRecord> {
         self.topic_ids.get(name).and_then(|id| self.topics.get(id))
+    }
+
+    /// The topic with this id, unless it is hidden from clients.
+    pub fn visible_topic(&self, id: TopicId) -> Option<&TopicRecord> {
+        self.topics.get(&id).filter(|it| !is_hidden(&it.name))
     }
 
     pub fn default_min_isr(&self, topic: TopicId) -> u32 {

@@ -3,10 +3,11 @@
 //! An undeleted topic keeps its id, and with it its directories, its groups' offsets, its remote
 //! tier and its backup. See `docs/internals/deleted-topics.md`.
 
-use crate::backup::REPLACEMENT_PREFIX;
 use crate::ids::TopicId;
 use crate::image::{MetadataImage, TopicRecord};
+use crate::level::Level;
 use crate::mirror::MirroredTopic;
+use crate::readers::Readers;
 use crate::transactions::Marker;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -26,6 +27,22 @@ pub struct RetainedTopic {
     /// Those that coordinators could not write, in their order, each with its partition. They are
     /// in the image so that a restore of the controllers keeps them.
     pub missed_markers: Vec<(u32, Marker)>,
+}
+
+/// From feature level 13 on: who deleted a topic, and who could read it then. It stays while the
+/// topic can come back.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct Deletion {
+    pub by: Deleter,
+    pub readers: Readers,
+}
+
+/// Both are empty for a command of the controllers.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+pub struct Deleter {
+    pub principal: String,
+    /// Its host and client id, which tell the users of one principal apart.
+    pub client: String,
 }
 
 /// The last time that a topic was undeleted. It stays while the topic is live or retained.
@@ -54,13 +71,22 @@ impl MetadataImage {
         self.topics.contains_key(&topic) || self.retained_topics.contains_key(&topic)
     }
 
-    /// Whether this deleted topic is a restored one that is about to get the name of another.
-    pub fn is_pending_replacement(&self, topic: TopicId) -> bool {
-        let load = self.backup.loads.get(&topic);
-        let is_pending = load.is_some_and(|it| it.at_ms.is_some() && it.is_pending());
-        let deleted = self.retained_topics.get(&topic).filter(|_| is_pending);
-        let wanted = deleted.and_then(|it| it.record.name.strip_prefix(REPLACEMENT_PREFIX));
-        wanted.is_some_and(|name| !self.topic_ids.contains_key(name))
+    /// The name that a deleted topic had, if it can come back.
+    pub fn deleted_name(&self, topic: TopicId) -> Option<&str> {
+        let retained = self.retained_topics.get(&topic).map(|it| &*it.record.name);
+        retained.or_else(|| Some(&*self.deleted_topics.get(&topic)?.name))
+    }
+
+    /// The last deleted topic with this name or id, and the index of its deletion.
+    pub fn find_deleted(&self, name_or_id: &str) -> Option<(TopicId, u64)> {
+        let takes_ids = self.feature_level >= Level::RETAINED_TOPICS;
+        let is_named = |(id, name, _): &(TopicId, &str, u64)| {
+            *name == name_or_id || takes_ids && id.to_string() == name_or_id
+        };
+        let named = self.restorable_topics().filter(is_named);
+        named
+            .map(|(id, _, index)| (id, index))
+            .max_by_key(|it| it.1)
     }
 
     /// The name in the topic's directories, which stays when it is undeleted under another one.

@@ -35,6 +35,8 @@ const MIRRORED_TOPICS: SectionId = SectionId::new(17, 2);
 const BACKUP: SectionId = SectionId::new(20, 1);
 const DEFAULT_MIN_ISRS: SectionId = SectionId::new(18, 1);
 const RETAINED_TOPICS: SectionId = SectionId::new(21, 1);
+const DELETIONS: SectionId = SectionId::new(24, 1);
+const SUCCESSIONS: SectionId = SectionId::new(25, 1);
 const UNDELETIONS: SectionId = SectionId::new(22, 1);
 const MANUAL_TOPICS: SectionId = SectionId::new(23, 1);
 const WANTED_FACTORS: SectionId = SectionId::new(28, 1);
@@ -76,6 +78,8 @@ impl Sectioned for MetadataImage {
         sections.put(BACKUP, &self.backup);
         sections.put(DEFAULT_MIN_ISRS, &self.default_min_isrs);
         sections.put(RETAINED_TOPICS, &self.retained_topics);
+        sections.put(DELETIONS, &self.deletions);
+        sections.put(SUCCESSIONS, &self.successions);
         sections.put(UNDELETIONS, &self.undeletions);
         sections.put(MANUAL_TOPICS, &self.manual_topics);
         sections.put(WANTED_FACTORS, &self.wanted_factors);
@@ -124,6 +128,8 @@ impl Sectioned for MetadataImage {
             },
             backup: sections.take(BACKUP)?,
             retained_topics: sections.take(RETAINED_TOPICS)?,
+            deletions: sections.take(DELETIONS)?,
+            successions: sections.take(SUCCESSIONS)?,
             undeletions: sections.take(UNDELETIONS)?,
             manual_topics: sections.take(MANUAL_TOPICS)?,
             ..parts.into()

@@ -448,6 +448,8 @@ pub(super) fn events() -> Vec<MetadataEvent> {
 pub(super) fn image() -> MetadataImage {
     MetadataImage {
         retained_topics: Default::default(),
+        deletions: Default::default(),
+        successions: Default::default(),
         undeletions: Default::default(),
         index: 77,
         term: 3,

@@ -47,6 +47,11 @@ impl<B: Backend> Handler<Status> for Handlers<B> {
                 deleted_topics: Map::default(),
                 retained_topics: Map::default(),
                 undeletions: Map::default(),
+                deletions: Map::default(),
+                successions: backend.meta(|state| {
+                    let pending = state.image().pending_successions();
+                    pending.map(|(id, it)| (id, it.clone())).collect()
+                }),
                 mirrors: Default::default(),
                 ..backend.meta(|state| state.image().clone())
             },

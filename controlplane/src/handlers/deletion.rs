@@ -1,11 +1,13 @@
-//! The deletion of topics, their retention afterwards, and their return.
+//! The deletion of topics, and their retention afterwards.
 
 use super::{Backend, Handlers, RaftGroup};
 use crate::command::MetaCommand;
-use crate::proposal::{self, check_unprotected};
+use crate::meta::protection::check_unprotected;
+use crate::proposal;
 use config_tables::deletion::DeletionConfig;
+use control_api::backup::is_hidden;
 use control_api::calls::{
-    ClearMarkers, DeleteTopics, Handler, Outcome, PurgeTopics, RecordMarkers, RestoreTopic,
+    ClearMarkers, DeleteTopics, DeleteTopicsAs, Handler, Outcome, PurgeTopics, RecordMarkers,
     TopicResults,
 };
 use control_api::ids::TopicId;
@@ -13,27 +15,43 @@ use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::offsets_topic::is_offsets_topic;
-use control_api::retained::{ITEMS_MAX, Purge};
-use control_api::topic_config::check_not_reserved;
+use control_api::retained::{Deleter, ITEMS_MAX, Purge};
 use std::collections::BTreeSet;
 use tracing::{info, warn};
 
 impl<B: Backend> Handler<DeleteTopics> for Handlers<B> {
     async fn handle(&self, call: DeleteTopics) -> Outcome<DeleteTopics> {
+        let call = DeleteTopicsAs {
+            topics: call.topics,
+            by: Deleter::default(),
+        };
+        self.handle(call).await
+    }
+}
+
+impl<B: Backend> Handler<DeleteTopicsAs> for Handlers<B> {
+    async fn handle(&self, call: DeleteTopicsAs) -> Outcome<DeleteTopicsAs> {
         // The checks need the configs of a topic that was created just before an election.
         let image = self.read_meta(|state| state.image().clone()).await?;
         let check = |id: TopicId| check_unprotected(&image, id, "delete it").map(|()| id);
         let (topics, refused) = proposal::sort(call.topics.into_iter().map(check));
         let retained = topics.iter().copied().filter(|id| is_retained(&image, *id));
         let retained = BTreeSet::from_iter(retained);
-        let command = if retained.is_empty() {
+        let deleted_ms = self.latest_ms();
+        let command = if image.feature_level >= Level::GUARDED_RESTORES {
+            MetaCommand::DeleteUnprotectedTopics {
+                topics,
+                retained,
+                deleted_ms,
+                by: call.by,
+            }
+        } else if retained.is_empty() {
             MetaCommand::DeleteTopics(topics)
         } else {
-            let bounds = self.clock_bounds();
             MetaCommand::DeleteAndRetainTopics {
                 topics,
                 retained,
-                deleted_ms: bounds.map_or(self.0.host_clock_ms(), |it| it.latest_ms),
+                deleted_ms,
             }
         };
         let results: TopicResults = self.change_meta(command).await?;
@@ -57,19 +75,8 @@ fn is_retained(image: &MetadataImage, id: TopicId) -> bool {
         && !is_offsets_topic(&topic.name, id)
         && !topic.name.starts_with(kafka_client::smoke::TOPIC_PREFIX)
         && (image.mirrors.topics.get(&id)).is_none_or(|it| it.is_writable())
+        && !is_hidden(&topic.name)
         && image.backup.unfinished_load(id).is_none()
-}
-
-impl<B: Backend> Handler<RestoreTopic> for Handlers<B> {
-    async fn handle(&self, RestoreTopic(restore): RestoreTopic) -> Outcome<RestoreTopic> {
-        check_not_reserved(&restore.new_name)?;
-        (self.0).meta(|state| self.check_name_reuse(state, &restore.new_name))?;
-        let results: TopicResults = self.change_meta(MetaCommand::RestoreTopic(restore)).await?;
-        for topic in results.iter().flatten() {
-            info!(topic = topic.name, id = %topic.id, "topic restored");
-        }
-        Ok(results)
-    }
 }
 
 impl<B: Backend> Handler<PurgeTopics> for Handlers<B> {

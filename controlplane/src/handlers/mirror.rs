@@ -3,6 +3,7 @@
 use super::reports::{MirrorReports, Received};
 use super::{Backend, Handlers, RaftGroup};
 use crate::command::{MetaCommand, OffsetsCommand};
+use crate::meta::protection;
 use crate::offsets::growth::Growth;
 use crate::proposal;
 use control_api::calls::{
@@ -104,9 +105,8 @@ impl<B: Backend> Handler<AddMirroredTopics> for Handlers<B> {
 impl<B: Backend> Handler<ReverseTopic> for Handlers<B> {
     async fn handle(&self, ReverseTopic { name, reversal }: ReverseTopic) -> Outcome<ReverseTopic> {
         self.0.require_leader(RaftGroup::Meta)?;
-        let action = "reverse it, which truncates it";
         (self.0).meta(|state| {
-            crate::proposal::check_unprotected(state.image(), reversal.topic, action)
+            protection::check_unprotected(state.image(), reversal.topic, protection::REVERSAL)
         })?;
         self.change_meta(MetaCommand::ReverseTopic { name, reversal })
             .await

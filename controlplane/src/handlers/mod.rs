@@ -23,6 +23,7 @@ mod restored;
 mod reuse_waits;
 mod security;
 mod share;
+mod succession;
 mod tiering;
 mod topics;
 mod transactions;
@@ -215,6 +216,12 @@ impl<B: Backend> Handlers<B> {
 
     fn metrics(&self) -> &HandlerMetrics {
         &self.0.state().metrics
+    }
+
+    /// The time that data is stamped with.
+    fn latest_ms(&self) -> i64 {
+        let bounds = self.clock_bounds();
+        bounds.map_or(self.0.host_clock_ms(), |it| it.latest_ms)
     }
 
     /// A linearizable read under the state lock. Its cost must not grow with the state.

@@ -3,41 +3,13 @@
 
 use super::{Backend, Handlers};
 use crate::meta::MetaState;
-use control_api::backup::replacement_name;
 use control_api::ids::{BrokerId, RegisteredBroker};
 use control_api::image::BrokerRecord;
 use control_api::isolation::is_majority;
 use control_api::message::ControlError;
 use std::sync::PoisonError;
 
-/// How long a name stays reserved for the restored topic that is about to get it.
-const REPLACEMENT_MS_MAX: u64 = 60_000;
-
 impl<B: Backend> Handlers<B> {
-    /// `topic restore --replace` deletes a topic together with its replacement, and then undeletes
-    /// that. In between, a running producer must not create the name again.
-    pub(super) fn check_not_being_replaced(
-        &self,
-        state: &MetaState,
-        name: &str,
-    ) -> Result<(), ControlError> {
-        let image = state.image();
-        let deleted = &image.retained_topics;
-        let mut loaded = image.backup.loads.keys().filter_map(|it| deleted.get(it));
-        let is_reserved = loaded.any(|replacement| {
-            let bounds = self.clock_bounds();
-            let now_ms = bounds.map_or(self.0.host_clock_ms(), |it| it.latest_ms);
-            let mut together = deleted.values().filter(|it| it.index == replacement.index);
-            replacement.record.name == replacement_name(name)
-                && now_ms.abs_diff(replacement.deleted_ms) < REPLACEMENT_MS_MAX
-                && together.any(|it| it.record.name == name)
-        });
-        if is_reserved {
-            return Err(ControlError::Unavailable);
-        }
-        Ok(())
-    }
-
     /// Fails with [`ControlError::Unavailable`], which callers retry, while a broker may still
     /// acknowledge writes to a deleted topic of this name.
     pub(super) fn check_name_reuse(

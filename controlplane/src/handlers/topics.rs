@@ -2,23 +2,25 @@
 
 use super::{Backend, Handlers};
 use crate::command::MetaCommand;
+use crate::meta::protection;
 use crate::proposal;
 use control_api::calls::{
     AlterConfigs, CreatePartitions, CreateTopics, Handler, Outcome, TopicResults,
 };
+use control_api::level::Level;
 use control_api::message::{ControlError, NewPartitions, NewTopic};
 use control_api::offsets_topic::is_offsets_topic;
 use tracing::info;
+
+/// How often a change of configs is checked again because another one was applied first.
+const CHECKS_MAX: usize = 8;
 
 impl<B: Backend> Handler<CreateTopics> for Handlers<B> {
     async fn handle(&self, call: CreateTopics) -> Outcome<CreateTopics> {
         self.require_serving_level()?;
         let (topics, refused) = (self.0).meta(|state| proposal::topics(state.image(), call.topics));
         let (topics, in_use) = self.0.meta(|state| {
-            let check = |new: NewTopic| {
-                self.check_not_being_replaced(state, &new.name)?;
-                self.check_name_reuse(state, &new.name).map(|()| new)
-            };
+            let check = |new: NewTopic| self.check_name_reuse(state, &new.name).map(|()| new);
             proposal::sort(topics.into_iter().map(check))
         });
         if in_use
@@ -64,17 +66,36 @@ impl<B: Backend> Handler<CreatePartitions> for Handlers<B> {
 impl<B: Backend> Handler<AlterConfigs> for Handlers<B> {
     async fn handle(&self, call: AlterConfigs) -> Outcome<AlterConfigs> {
         self.require_serving_level()?;
-        let (changes, list_defaults, refused) =
-            (self.0).meta(|state| proposal::config_changes(state.image(), call.changes));
-        let mut results = Vec::new();
-        if !changes.is_empty() {
-            let command = MetaCommand::AlterConfigs {
-                changes,
-                list_defaults,
+        let mut result = Err(ControlError::Unavailable);
+        for _ in 0..CHECKS_MAX {
+            let image = self.0.meta(|state| state.image().clone());
+            let (changes, list_defaults, refused) =
+                proposal::config_changes(&image, call.changes.clone());
+            if changes.is_empty() {
+                return Ok(proposal::weave(Vec::new(), refused));
+            }
+            let checked = changes.clone();
+            let fingerprint = protection::fingerprint(&image, &checked);
+            let command = if image.feature_level >= Level::GUARDED_RESTORES {
+                MetaCommand::AlterCheckedConfigs {
+                    changes,
+                    list_defaults,
+                    fingerprint,
+                }
+            } else {
+                MetaCommand::AlterConfigs {
+                    changes,
+                    list_defaults,
+                }
             };
-            results = self.change_or_validate(command, call.validate_only).await?;
+            let applied = self.change_or_validate(command, call.validate_only).await;
+            result = applied.map(|results| proposal::weave(results, refused));
+            let now = || (self.0).meta(|it| protection::fingerprint(it.image(), &checked));
+            if result != Err(ControlError::Unavailable) || now() == fingerprint {
+                break;
+            }
         }
-        Ok(proposal::weave(results, refused))
+        result
     }
 }
 

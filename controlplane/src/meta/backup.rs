@@ -1,11 +1,13 @@
 //! Stores what the backup's coordinator reports, and what operators ask of it (feature level 12).
 
-use super::{Change, partition, storage_health, topics};
+use super::{Change, partition, storage_health, succession, topics};
 use control_api::backup::{
     BackupChange, BackupDeletion, BackupImage, BackupReport, LOAD_EPOCH_MARGIN, TopicLoad,
+    is_hidden,
 };
 use control_api::ids::{LeaderEpoch, TopicId};
 use control_api::image::{MetadataEvent, PartitionRecord};
+use control_api::level::Level;
 use control_api::message::{ControlError, NewTopic};
 use control_api::replica_state::ReplicaState;
 use control_api::storage_health::LossCause;
@@ -37,16 +39,22 @@ pub(super) fn apply(change: &mut Change, wanted: &BackupChange) -> Result<(), Co
             begin_load(change, &mut backup, topic, load)?;
         }
         BackupChange::FinishLoad(topic) => {
-            if let Some(load) = backup.loads.get_mut(topic) {
+            if let Some(load) = backup.loads.get_mut(topic)
+                && is_still_loaded(change, *topic)
+            {
                 load.is_finished = true;
             }
         }
         BackupChange::CompleteRestore(topic) => {
-            if let Some(load) = backup.loads.get_mut(topic) {
-                load.is_completed = true;
-                if let Some(earlier) = load.plan.as_mut().and_then(|it| it.earlier.as_mut()) {
-                    earlier.ends.clear();
-                }
+            complete_load(change, *topic);
+            return Ok(());
+        }
+        BackupChange::CancelReplacement(topic) => {
+            if change.image.visible_topic(*topic).is_some() {
+                return refuse("it has replaced the topic already");
+            }
+            if change.image.topics.contains_key(topic) {
+                topics::delete(change, *topic, None)?;
             }
         }
         BackupChange::ReportProgress { topic, partitions } => {
@@ -69,6 +77,35 @@ pub(super) fn apply(change: &mut Change, wanted: &BackupChange) -> Result<(), Co
         change.push(MetadataEvent::BackupChanged(backup));
     }
     Ok(())
+}
+
+pub(super) fn complete_load(change: &mut Change, topic: TopicId) {
+    let mut backup = change.image.backup.clone();
+    if let Some(load) = backup.loads.get_mut(&topic) {
+        load.is_completed = true;
+        if let Some(earlier) = load.plan.as_mut().and_then(|it| it.earlier.as_mut()) {
+            earlier.ends.clear();
+        }
+    }
+    if backup != change.image.backup {
+        change.push(MetadataEvent::BackupChanged(backup));
+    }
+}
+
+/// From feature level 13 on, no client writes to a topic that is being loaded, and every leader
+/// loads the same batches. So any replica may lead, and no election loses a record.
+pub(super) fn may_elect_any(change: &Change, topic: TopicId) -> bool {
+    change.image.feature_level >= Level::GUARDED_RESTORES
+        && change.image.backup.unfinished_load(topic).is_some()
+}
+
+/// A replica without the records may have been elected since the coordinator's cut. It is alone in
+/// the ISR until it has loaded them.
+fn is_still_loaded(change: &Change, topic: TopicId) -> bool {
+    let record = change.image.topics.get(&topic);
+    let mut partitions = record.into_iter().flat_map(|it| &it.partitions);
+    !may_elect_any(change, topic)
+        || partitions.all(|it| it.in_sync.len() >= it.replicas.len().min(2))
 }
 
 /// A log that has lost records before its end does not diverge from its copy, so the coordinator
@@ -158,8 +195,16 @@ fn begin_load(
     let source = source.ok_or(ControlError::UnknownTopic)?;
     let raised =
         |it: &PartitionRecord| LeaderEpoch(it.leader_epoch.0.saturating_add(LOAD_EPOCH_MARGIN));
-    let epochs = Vec::from_iter(source.partitions.iter().map(raised));
+    let mut epochs = Vec::from_iter(source.partitions.iter().map(raised));
+    let mut succession = None;
+    if change.image.feature_level >= Level::GUARDED_RESTORES && !is_hidden(&new.name) {
+        let last_epoch = epochs.iter().copied().max().unwrap_or_default();
+        let planned = succession::plan_copy(change, &new.name, epochs.len(), last_epoch)?;
+        epochs.fill(planned.first_epoch);
+        succession = Some(planned);
+    }
     let topic = topics::create_in_epochs(change, new, &epochs)?;
+    succession::set(change, topic.id, succession);
     for (number, _) in (0..).zip(&topic.partitions) {
         clear_isr(change, (topic.id, number));
     }

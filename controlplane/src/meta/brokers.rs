@@ -151,6 +151,7 @@ pub(super) fn unregister(
         .len()
         .saturating_sub(change.rules.removed_brokers_max);
     removed.drain(..excess);
+    super::succession::review(change);
     stale_names::forget_fencing(change, broker.id);
     change.unpublished.forget_disks(change.image);
     change.integrity.forget_process(broker.id);

@@ -1,15 +1,13 @@
 //! Keeps the remote tiers of deleted topics for a while, and restores topics from them (feature level 10).
 
-use super::{Change, retained, tiering, topics};
+use super::{Change, eviction, placement, retained, tiering, topics};
 use control_api::ids::{LeaderEpoch, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage, TopicRecord};
 use control_api::level::Level;
 use control_api::message::{ControlError, NewTopic};
+use control_api::succession::NameAssignment;
 use control_api::tiering::{DeletedTopic, TopicRestore};
 
-/// Beyond either limit the oldest deleted topic is given up. They keep this part of the image below about 10 MB.
-const TOPICS_MAX: usize = 1_000;
-const PARTITIONS_MAX: usize = 50_000;
 const NAMES_SHOWN_MAX: usize = 20;
 
 /// Call it before the topic is deleted. It has no effect unless the store has records of the topic.
@@ -32,21 +30,9 @@ pub(super) fn keep(change: &mut Change, topic: &TopicRecord) {
         partitions,
     };
     set(change, topic.id, Some(record));
-    let sizes = |(id, it): (&TopicId, &DeletedTopic)| (*id, it.index, it.partitions.len());
-    while let Some(oldest) = oldest_beyond_limits(change.image.deleted_topics.iter().map(sizes)) {
-        set(change, oldest, None);
-        retained::forget(change, oldest);
+    if change.image.feature_level < Level::GUARDED_RESTORES {
+        eviction::evict_tiered(change);
     }
-}
-
-/// Each item is a topic, the index of its deletion and its number of partitions.
-pub(super) fn oldest_beyond_limits(
-    topics: impl Iterator<Item = (TopicId, u64, usize)>,
-) -> Option<TopicId> {
-    let all = Vec::from_iter(topics);
-    let partitions: usize = all.iter().map(|(.., partitions)| partitions).sum();
-    let (oldest, ..) = all.iter().min_by_key(|(_, index, _)| *index)?;
-    (all.len() > TOPICS_MAX || partitions > PARTITIONS_MAX).then_some(*oldest)
 }
 
 /// Gives up the topics whose restore window and retention have ended. Brokers then delete the objects.
@@ -61,37 +47,67 @@ pub(super) fn expire(change: &mut Change, window_ms: u64) {
     }
 }
 
-/// Undeletes a retained topic. Any other gets a new id, so no replica of the deleted one is taken for one of its own. Its leaders continue after the remote ends.
+/// The result of an earlier command with this token, if there was one.
+pub(super) fn repeated(
+    image: &MetadataImage,
+    token: TopicId,
+) -> Option<Result<TopicRecord, ControlError>> {
+    if let Some(restored) = image.topics.get(&token) {
+        return Some(Ok(restored.clone()));
+    }
+    let (topic, _) = image.undeletions.iter().find(|it| it.1.token == token)?;
+    let record = image.topics.get(topic).cloned();
+    Some(record.ok_or(ControlError::UnknownTopic))
+}
+
+/// The undeletion below feature level 13.
 pub(super) fn restore(
     change: &mut Change,
     wanted: &TopicRestore,
 ) -> Result<TopicRecord, ControlError> {
-    if let Some(restored) = change.image.topics.get(&wanted.new_id) {
-        return Ok(restored.clone());
-    }
-    if let Some(result) = retained::repeated(change.image, wanted.new_id) {
+    if let Some(result) = repeated(change.image, wanted.new_id) {
         return result;
     }
-    let takes_ids = change.image.feature_level >= Level::RETAINED_TOPICS;
-    let is_named = |(id, name, _): &(TopicId, &str, u64)| {
-        *name == wanted.name || takes_ids && id.to_string() == wanted.name
-    };
-    let named = change.image.restorable_topics().filter(is_named);
-    let newest = named.max_by_key(|(.., index)| *index);
-    let (id, ..) = newest.ok_or_else(|| not_found(change.image))?;
-    if let Some(retained) = change.image.retained_topics.get(&id).cloned() {
-        return retained::undelete(change, retained, wanted);
+    let found = change.image.find_deleted(&wanted.name);
+    let (topic, _) = found.ok_or_else(|| not_found(change.image))?;
+    if let Some(retained) = change.image.retained_topics.get(&topic) {
+        topics::check_name(change.image, &wanted.new_name)?;
+        topics::check_capacity(change, retained.record.partitions.len())?;
+    }
+    bring_back(change, &NameAssignment::of(wanted, topic), None)
+}
+
+/// Whether there are enough brokers for a topic that has only its remote tier.
+pub(super) fn check_placement(change: &Change, topic: TopicId) -> Result<(), ControlError> {
+    let deleted = &change.image.deleted_topics[&topic];
+    placement::place(change, 1, deleted.replication_factor).map(drop)
+}
+
+/// Undeletes a retained topic. Any other gets a new id, so no replica of the deleted one is taken
+/// for one of its own, and its leaders continue after the remote ends.
+pub(super) fn bring_back(
+    change: &mut Change,
+    wanted: &NameAssignment,
+    first_epoch: Option<LeaderEpoch>,
+) -> Result<TopicRecord, ControlError> {
+    let id = wanted.topic;
+    if let Some(mut retained) = change.image.retained_topics.get(&id).cloned() {
+        if let Some(configs) = &wanted.configs {
+            retained.record.configs.clone_from(configs);
+        }
+        return retained::undelete(change, retained, &wanted.name, wanted.token, first_epoch);
     }
     let deleted = change.image.deleted_topics[&id].clone();
     let new = NewTopic {
-        name: wanted.new_name.clone(),
-        id: wanted.new_id,
+        name: wanted.name.clone(),
+        id: wanted.token,
         partitions: i32::try_from(deleted.partitions.len()).unwrap_or(i32::MAX),
         replication_factor: deleted.replication_factor,
         assignment: Vec::new(),
         configs: deleted.configs.clone(),
     };
-    let next = |(last, _): &(LeaderEpoch, _)| LeaderEpoch(last.0.saturating_add(1));
+    let next =
+        |(last, _): &(LeaderEpoch, _)| first_epoch.unwrap_or(LeaderEpoch(last.0.saturating_add(1)));
     let epochs = Vec::from_iter(deleted.partitions.iter().map(next));
     let topic = topics::create_in_epochs(change, &new, &epochs)?;
     for (number, (_, remote)) in (0..).zip(&deleted.partitions) {
@@ -114,4 +130,13 @@ fn not_found(image: &MetadataImage) -> ControlError {
 
 pub(super) fn set(change: &mut Change, topic: TopicId, record: Option<DeletedTopic>) {
     change.push(MetadataEvent::DeletedTopicChanged { topic, record });
+    forget_deletion(change, topic);
+}
+
+/// It has no effect while the topic can come back.
+pub(super) fn forget_deletion(change: &mut Change, topic: TopicId) {
+    if change.image.deletions.contains_key(&topic) && change.image.deleted_name(topic).is_none() {
+        let record = None;
+        change.push(MetadataEvent::DeletionChanged { topic, record });
+    }
 }

@@ -149,7 +149,10 @@ pub(super) fn settled(
     let mut allowed = partition.record.replicas.clone();
     allowed.retain(|id| match unclean {
         Unclean::Never => false,
-        Unclean::AsConfigured => configs::allows_unclean_election(change, place.0, *id),
+        Unclean::AsConfigured => {
+            super::backup::may_elect_any(change, place.0)
+                || configs::allows_unclean_election(change, place.0, *id)
+        }
         Unclean::Requested => true,
     });
     if !change.uses_recovery_rule() {

@@ -13,12 +13,14 @@ mod coordinators;
 mod deleted_topics;
 mod election;
 mod elections;
+mod eviction;
 mod handover;
 mod in_sync;
 mod integrity;
 mod legacy_election;
 mod mirror;
 mod placement;
+pub(crate) mod protection;
 mod reassignment;
 mod recovery;
 mod replica_state;
@@ -31,6 +33,7 @@ mod short_topics;
 mod stale_names;
 mod storage_health;
 mod stored;
+mod succession;
 mod tiering;
 mod topics;
 mod unpublished;
@@ -38,7 +41,7 @@ mod unpublished;
 pub use configs::{find as find_configs, items as config_items};
 pub use election::led_by_another;
 pub use elections::Elections;
-pub use topics::check_name as check_topic_name;
+pub use topics::{check_loaded_name, check_name as check_topic_name};
 
 use crate::command::{AvoidedBrokers, MetaCommand};
 use crate::rules::Rules;
@@ -280,6 +283,32 @@ impl MetaState {
                 };
                 Response::Topics(ids.iter().map(delete).collect())
             }
+            MetaCommand::DeleteUnprotectedTopics {
+                topics: ids,
+                retained,
+                deleted_ms,
+                by,
+            } => {
+                let delete = |id: &TopicId| {
+                    protection::check_unprotected(change.image, *id, "delete it")?;
+                    let retained_from_ms = retained.contains(id).then_some(*deleted_ms);
+                    topics::remove(&mut change, *id, retained_from_ms, Some(by))
+                };
+                let results = ids.iter().map(delete).collect();
+                eviction::enforce_limits(&mut change);
+                Response::Topics(results)
+            }
+            MetaCommand::AssignName { assignment, now_ms } => {
+                Response::Topics(vec![succession::assign_name(
+                    &mut change,
+                    assignment,
+                    *now_ms,
+                )])
+            }
+            MetaCommand::AdvanceSuccession(report) => {
+                succession::advance(&mut change, report);
+                done(Ok(()))
+            }
             MetaCommand::PurgeTopics(purge) => {
                 retained::purge(&mut change, purge);
                 done(Ok(()))
@@ -296,9 +325,21 @@ impl MetaState {
                     .map(|new| topics::extend(&mut change, new))
                     .collect(),
             ),
+            MetaCommand::AlterCheckedConfigs {
+                changes,
+                fingerprint,
+                ..
+            } if protection::fingerprint(change.image, changes) != *fingerprint => {
+                Response::Error(ControlError::Unavailable)
+            }
             MetaCommand::AlterConfigs {
                 changes,
                 list_defaults,
+            }
+            | MetaCommand::AlterCheckedConfigs {
+                changes,
+                list_defaults,
+                ..
             } => Response::Done(
                 changes
                     .iter()
@@ -396,7 +437,12 @@ impl MetaState {
                     .collect(),
             ),
             MetaCommand::ReverseTopic { name, reversal } => {
-                done(mirror::reverse(&mut change, name, reversal))
+                let mut allowed = Ok(());
+                if change.image.feature_level >= Level::GUARDED_RESTORES {
+                    let action = protection::REVERSAL;
+                    allowed = protection::check_unprotected(change.image, reversal.topic, action);
+                }
+                done(allowed.and_then(|()| mirror::reverse(&mut change, name, reversal)))
             }
             MetaCommand::ChangeStorage(wanted) => done(storage_health::apply(&mut change, *wanted)),
             MetaCommand::CreateAcls(acls) => {
@@ -561,6 +607,8 @@ impl Change<'_> {
             | MetadataEvent::BackupChanged(_)
             | MetadataEvent::DeletedTopicChanged { .. }
             | MetadataEvent::RetainedTopicChanged { .. }
+            | MetadataEvent::DeletionChanged { .. }
+            | MetadataEvent::SuccessionChanged { .. }
             | MetadataEvent::UndeletionChanged { .. }
             | MetadataEvent::ManualTopicSet { .. }
             | MetadataEvent::MirrorChanged { .. }

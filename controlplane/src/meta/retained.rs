@@ -5,17 +5,17 @@
 
 use super::reassignment::Move;
 use super::unpublished::Reserve;
-use super::{Change, balancing, configs, deleted_topics, election, placement};
-use super::{replica_state, storage_health, tiering, topics};
+use super::{Change, balancing, configs, deleted_topics, election, eviction, placement};
+use super::{replica_state, storage_health, succession, tiering};
 use control_api::balancing::MoveReason;
 use control_api::ids::{BrokerId, LeaderEpoch, TopicId};
-use control_api::image::{MetadataEvent, MetadataImage, PartitionRecord, TopicRecord};
+use control_api::image::{MetadataEvent, PartitionRecord, TopicRecord};
+use control_api::level::Level;
 use control_api::message::ControlError;
 use control_api::recovery::RecoveryState;
 use control_api::replica_state::ReplicaState;
 use control_api::retained::{Purge, RetainedTopic, Undeletion};
 use control_api::storage_health::LossCause;
-use control_api::tiering::TopicRestore;
 use control_api::transactions::{Marker, PartitionId};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,8 +78,8 @@ pub(super) fn retain(change: &mut Change, topic: &TopicRecord, deleted_ms: i64) 
         topic: topic.id,
         record: Some(retained),
     });
-    while let Some(oldest) = oldest_beyond_limits(change.image) {
-        forget(change, oldest);
+    if change.image.feature_level < Level::GUARDED_RESTORES {
+        eviction::evict_retained(change);
     }
 }
 
@@ -107,20 +107,18 @@ fn save_partition(change: &Change, key: PartitionId) -> SavedPartition {
     }
 }
 
-fn oldest_beyond_limits(image: &MetadataImage) -> Option<TopicId> {
-    let all = image.retained_topics.iter();
-    deleted_topics::oldest_beyond_limits(
-        all.map(|(id, it)| (*id, it.index, it.record.partitions.len())),
-    )
-}
-
 /// The topic can no longer be undeleted, and the brokers erase its files.
 pub(super) fn forget(change: &mut Change, topic: TopicId) {
     end_retention(change, topic);
-    if !change.image.topics.contains_key(&topic) && change.image.undeletions.contains_key(&topic) {
+    if change.image.topics.contains_key(&topic) {
+        return;
+    }
+    if change.image.undeletions.contains_key(&topic) {
         let record = None;
         change.push(MetadataEvent::UndeletionChanged { topic, record });
     }
+    succession::set(change, topic, None);
+    succession::review(change);
 }
 
 fn end_retention(change: &mut Change, topic: TopicId) {
@@ -129,6 +127,7 @@ fn end_retention(change: &mut Change, topic: TopicId) {
         let record = None;
         change.push(MetadataEvent::RetainedTopicChanged { topic, record });
     }
+    deleted_topics::forget_deletion(change, topic);
 }
 
 pub(super) fn purge(change: &mut Change, purge: &Purge) {
@@ -222,29 +221,20 @@ fn set_missed_markers(change: &mut Change, (topic, partition): PartitionId, mark
     }
 }
 
-/// The result of an earlier command with this token, if there was one.
-pub(super) fn repeated(
-    image: &MetadataImage,
-    token: TopicId,
-) -> Option<Result<TopicRecord, ControlError>> {
-    let (topic, _) = image.undeletions.iter().find(|it| it.1.token == token)?;
-    let record = image.topics.get(topic).cloned();
-    Some(record.ok_or(ControlError::UnknownTopic))
-}
-
+/// The caller has checked the name and the cluster's limits. `first_epoch` is that of a succession.
 pub(super) fn undelete(
     change: &mut Change,
     retained: RetainedTopic,
-    wanted: &TopicRestore,
+    name: &str,
+    token: TopicId,
+    first_epoch: Option<LeaderEpoch>,
 ) -> Result<TopicRecord, ControlError> {
     let mut record = retained.record;
     let topic = record.id;
-    topics::check_name(change.image, &wanted.new_name)?;
-    topics::check_capacity(change, record.partitions.len())?;
     let undeletion = Undeletion {
         directory_name: change.image.directory_name(topic, &record.name).to_owned(),
         index: change.at.index,
-        token: wanted.new_id,
+        token,
     };
     change.push(MetadataEvent::UndeletionChanged {
         topic,
@@ -252,11 +242,11 @@ pub(super) fn undelete(
     });
     let mut saved = change.unpublished.retained.take(&topic).unwrap_or_default();
     end_retention(change, topic);
-    record.name.clone_from(&wanted.new_name);
+    name.clone_into(&mut record.name);
     let replacements = replace_removed_brokers(change, &mut record.partitions);
     for partition in &mut record.partitions {
         partition.leader = None;
-        partition.leader_epoch.0 += 1;
+        partition.leader_epoch = first_epoch.unwrap_or(LeaderEpoch(partition.leader_epoch.0 + 1));
         partition.partition_epoch.0 += 1;
         partition.in_sync = match partition.replicas[..] {
             [sole] => vec![sole],

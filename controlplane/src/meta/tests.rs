@@ -1,5 +1,6 @@
 //! The `meta` state machine, command by command.
 
+mod deletions;
 mod placement;
 mod replicas;
 mod security;

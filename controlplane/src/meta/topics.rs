@@ -1,17 +1,21 @@
 //! Creating, deleting and extending topics.
 
-use super::{Change, balancing, deleted_topics, placement, retained};
+use super::{Change, balancing, deleted_topics, eviction, placement, retained};
+use control_api::backup::REPLACEMENT_PREFIX;
 use control_api::ids::{LeaderEpoch, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage, PartitionRecord, TopicRecord};
+use control_api::level::Level;
 use control_api::message::{ControlError, NewPartitions, NewTopic};
 use control_api::partitions::new_topic_min_isr;
+use control_api::readers::Readers;
+use control_api::retained::{Deleter, Deletion};
 
 /// Kafka's longest topic name.
 const NAME_BYTES_MAX: usize = 249;
 
 /// Repeated with the same id, it answers with the topic that is there, and does not bring back one that is not there any more.
 pub(super) fn create(change: &mut Change, new: &NewTopic) -> Result<TopicRecord, ControlError> {
-    create_in_epochs(change, new, &[])
+    create_named(change, new, &[], check_name)
 }
 
 /// As [`create`], with the first leader epoch of each partition.
@@ -19,6 +23,15 @@ pub(super) fn create_in_epochs(
     change: &mut Change,
     new: &NewTopic,
     epochs: &[LeaderEpoch],
+) -> Result<TopicRecord, ControlError> {
+    create_named(change, new, epochs, check_loaded_name)
+}
+
+fn create_named(
+    change: &mut Change,
+    new: &NewTopic,
+    epochs: &[LeaderEpoch],
+    check_name: fn(&MetadataImage, &str) -> Result<(), ControlError>,
 ) -> Result<TopicRecord, ControlError> {
     if let Some(known) = change.image.topics.get(&new.id) {
         return match known.name == new.name {
@@ -94,11 +107,31 @@ pub(super) fn check_capacity(change: &Change, partitions: usize) -> Result<(), C
     check_count(change, 0, i32::try_from(partitions).unwrap_or(i32::MAX)).map(drop)
 }
 
+/// Whether the cluster can have so many more partitions.
+pub(super) fn check_growth(change: &Change, partitions: usize) -> Result<(), ControlError> {
+    if partitions > 0 {
+        check_count(change, 0, i32::try_from(partitions).unwrap_or(i32::MAX))?;
+    }
+    Ok(())
+}
+
 /// Answers with the record that was deleted. With a time, the topic can be undeleted.
 pub(super) fn delete(
     change: &mut Change,
     id: TopicId,
     retained_from_ms: Option<i64>,
+) -> Result<TopicRecord, ControlError> {
+    let record = remove(change, id, retained_from_ms, None)?;
+    eviction::enforce_limits(change);
+    Ok(record)
+}
+
+/// As [`delete`], but the caller enforces the limits of deleted topics.
+pub(super) fn remove(
+    change: &mut Change,
+    id: TopicId,
+    retained_from_ms: Option<i64>,
+    by: Option<&Deleter>,
 ) -> Result<TopicRecord, ControlError> {
     let known = change.image.topics.get(&id).cloned();
     let record = known.ok_or(ControlError::UnknownTopic)?;
@@ -106,6 +139,16 @@ pub(super) fn delete(
         retained::retain(change, &record, deleted_ms);
     }
     deleted_topics::keep(change, &record);
+    if let Some(by) = by.filter(|_| change.image.deleted_name(id).is_some()) {
+        let deletion = Deletion {
+            by: by.clone(),
+            readers: Readers::of_name(change.image, &record.name).bounded(),
+        };
+        change.push(MetadataEvent::DeletionChanged {
+            topic: id,
+            record: Some(deletion),
+        });
+    }
     super::stale_names::note_deletion(change, &record);
     if change.image.mirrors.topics.contains_key(&id) {
         change.push(MetadataEvent::MirroredTopicChanged {
@@ -209,6 +252,19 @@ fn check_count(change: &Change, existing: usize, count: i32) -> Result<usize, Co
         ));
     }
     Ok(added)
+}
+
+/// As [`check_name`], but from feature level 13 on it may be the hidden name of a replacement.
+pub fn check_loaded_name(image: &MetadataImage, name: &str) -> Result<(), ControlError> {
+    let replaced = name.strip_prefix(REPLACEMENT_PREFIX);
+    match replaced.filter(|_| image.feature_level >= Level::GUARDED_RESTORES) {
+        Some(_) if image.topic_ids.contains_key(name) => Err(ControlError::TopicExists),
+        Some(replaced) => match check_name(image, replaced) {
+            Err(ControlError::TopicExists) => Ok(()),
+            checked => checked,
+        },
+        None => check_name(image, name),
+    }
 }
 
 /// Whether a new topic may have the name.

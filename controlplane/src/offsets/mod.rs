@@ -21,6 +21,7 @@ mod packed;
 pub(crate) mod pinned_export;
 mod restored;
 mod roster;
+mod running_groups;
 mod share;
 mod staged;
 mod staged_index;

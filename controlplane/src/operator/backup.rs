@@ -3,13 +3,16 @@
 use super::answers::{Answer, Form};
 use super::health::{some, topic_name};
 use super::partition_health::Findings;
+use super::replacement::{await_service, check_readers};
 use super::time::format_time;
 use super::waiting::{ASK_TIME_MAX, metadata, whole_metadata};
 use anyhow::{Context, bail, ensure};
 use config_tables::backup::{BackupConfig, INTERVAL_MS};
 use config_tables::balancer::BYTES_PER_SECOND;
-use control_api::backup::{BackupChange, BackupDeletion, BackupSummary, LoadPlan};
-use control_api::calls::{ChangeBackup, DeleteTopics, DescribeReplicaHealth, DescribeStorage};
+use control_api::backup::{
+    BackupChange, BackupDeletion, BackupSummary, LoadPlan, REPLACEMENT_PREFIX,
+};
+use control_api::calls::{ChangeBackup, DeleteTopics, DescribeStorage};
 use control_api::client::ControlClient;
 use control_api::ids::TopicId;
 use control_api::image::{MetadataImage, TopicRecord};
@@ -18,7 +21,7 @@ use control_api::message::NewTopic;
 use control_api::storage_health::LossCause;
 use serde_json::json;
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -28,12 +31,11 @@ const LOOK_PAUSE: Duration = Duration::from_millis(500);
 const LATE: &str = "backup: was late";
 const CATCHING_UP: &str = "backup: was catching up";
 
-/// What `restore-topic` is asked for.
-pub struct TopicRestoreRequest<'a> {
+/// What `topic restore --lost` is asked for.
+pub struct LostCopiesRequest<'a> {
     pub name: &'a str,
     pub new_name: &'a str,
-    /// Whether to use the backup although the topic has lost nothing.
-    pub from_backup: bool,
+    pub allows_new_readers: bool,
     /// `None` for all.
     pub partitions: Option<Vec<u32>>,
     pub wait: Duration,
@@ -130,32 +132,15 @@ impl PlannedDeletion {
     }
 }
 
-/// Whether the cluster has a backup, and the topic has lost records or has corrupt ones.
-pub(super) async fn needs_backup(
-    client: &ControlClient,
-    image: &MetadataImage,
-    topic: TopicId,
-) -> anyhow::Result<bool> {
-    let Some(summary) = image.backup.restorable() else {
-        return Ok(false);
-    };
-    let losses = client.call(DescribeStorage, ASK_TIME_MAX).await?.losses;
-    let unhealthy = client.call(DescribeReplicaHealth(None), ASK_TIME_MAX);
-    let unhealthy = unhealthy.await?;
-    Ok(summary.lost.contains_key(&topic)
-        || losses.iter().any(|(id, ..)| *id == topic)
-        || unhealthy.iter().any(|it| it.topic == topic))
-}
-
 /// Creates a topic with the backup's records of a topic that exists, and waits until it is loaded.
-pub(super) async fn load_topic(
+pub async fn load_lost_copies(
     client: &ControlClient,
-    image: &MetadataImage,
-    request: &TopicRestoreRequest<'_>,
+    request: &LostCopiesRequest<'_>,
     form: Form,
 ) -> anyhow::Result<Answer> {
     let new_name = request.new_name;
-    summary(image)?;
+    summary(&metadata(client).await?)?;
+    let image = whole_metadata(client).await?;
     let source = image.topic(request.name).context("it does not exist")?;
     let is_loading =
         |id| (image.backup.unfinished_load(id)).is_some_and(|it| it.source == source.id);
@@ -163,6 +148,14 @@ pub(super) async fn load_topic(
         Some(topic) if is_loading(topic.id) => topic.id,
         Some(_) => bail!("topic {new_name} exists; choose another name with --as"),
         None => {
+            check_readers(
+                client,
+                &image,
+                source.id,
+                new_name,
+                request.allows_new_readers,
+            )
+            .await?;
             let from = LoadSource::Latest(request.partitions.clone());
             begin_load(client, source, new_name, from).await?
         }
@@ -173,6 +166,7 @@ pub(super) async fn load_topic(
         client.call(deletion, ASK_TIME_MAX).await?;
         bail!("the backup has no records of it");
     }
+    await_service(client, id, new_name).await?;
     let gaps = count_gaps(client, id).await?;
     let partitions = source.partitions.len();
     let object = json!({
@@ -355,13 +349,42 @@ pub(super) fn find(image: &MetadataImage, reported: Vec<String>) -> Findings {
     }
     for (topic, _) in image.backup.unfinished_loads() {
         let name = topic_name(image, *topic);
-        let mut text = format!("loading: topic {name} waits for records from the backup");
-        let partitions = image.topics.get(topic).map_or(&[][..], |it| &it.partitions);
-        let mut replicas = partitions.iter().flat_map(|it| &it.replicas);
-        if replicas.any(|id| image.brokers.get(id).is_none_or(|it| it.fenced)) {
-            text += "; to do without a broker that is down, delete it and repeat the restore";
+        warnings.push(format!(
+            "loading: topic {name} waits for records from the backup"
+        ));
+    }
+    for topic in image
+        .backup
+        .loads
+        .keys()
+        .filter_map(|it| image.topics.get(it))
+    {
+        if let Some(name) = topic.name.strip_prefix(REPLACEMENT_PREFIX)
+            && image.backup.unfinished_load(topic.id).is_none()
+        {
+            warnings.push(format!(
+                "loading: the replacement of topic {name} is loaded; repeat its command, or run `millrace topic restore --cancel -- {name}`"
+            ));
         }
-        warnings.push(text);
+    }
+    for (topic, succession) in image.pending_successions() {
+        let holders = succession
+            .unknown_ends
+            .iter()
+            .flat_map(|it| it.holders.last());
+        let holders = BTreeSet::from_iter(holders.map(|id| format!("broker {id}")));
+        let awaited = if holders.is_empty() {
+            "its groups have rejoined".to_owned()
+        } else {
+            let brokers = some(&Vec::from_iter(holders));
+            format!(
+                "the end of its name's former topic is reported by {brokers}, or that topic is purged"
+            )
+        };
+        let name = topic_name(image, topic);
+        problems.push(format!(
+            "restored topic {name} serves no client until {awaited}"
+        ));
     }
     let Some(summary) = image.backup.restorable() else {
         return Findings { problems, warnings };
@@ -375,7 +398,7 @@ pub(super) fn find(image: &MetadataImage, reported: Vec<String>) -> Findings {
     if !summary.lost.is_empty() {
         let names = Vec::from_iter(summary.lost.keys().map(|id| topic_name(image, *id)));
         warnings.push(format!(
-            "lost copies: the backup keeps records that {} lost; load them with `millrace restore-topic TOPIC --as NAME`, or run `millrace delete-backup --lost`",
+            "lost copies: the backup keeps records that {} lost; load them with `millrace topic restore TOPIC --lost --as NAME`, or run `millrace delete-backup --lost`",
             some(&names)
         ));
     }

@@ -1,38 +1,40 @@
-//! Gives a restored topic the name of a live one. It deletes both, and undeletes the restored one.
+//! Gives a loaded replacement its name, and checks beforehand what would refuse that.
 
-use super::health::some;
-use super::waiting::{ASK_TIME_MAX, LOOK_PAUSE, metadata, whole_metadata};
-use crate::proposal::check_unprotected;
-use anyhow::{Context, ensure};
+use super::broker_client::ask_brokers;
+use super::waiting::{ASK_TIME_MAX, LOOK_PAUSE, metadata};
+use crate::meta::protection::check_unprotected;
+use anyhow::{Context, anyhow, ensure};
 use config_tables::deletion::DeletionConfig;
 use control_api::backup::RestoredOffsets;
-use control_api::calls::{
-    DeleteTopics, ExportOffsets, LoadGroupPage, RestoreOffsets, RestoreTopic, SummarizeGroups,
-};
+use control_api::calls::{AssignName, RestoreOffsets};
 use control_api::client::ControlClient;
-use control_api::groups::parts::PageStart;
-use control_api::groups::{StoredGroup, StoredMembers};
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
-use control_api::tiering::TopicRestore;
-use kafka_client::groups::assignment;
-use std::collections::BTreeSet;
+use control_api::level::Level;
+use control_api::readers::{ALLOW_EVERYONE, ReaderPolicy};
+use control_api::succession::{NameAssignment, RUNNING_GROUPS, RUNNING_GROUPS_WAIT};
+use kafka_client::configs::Resource;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// For the undeletion, while the name stays reserved, and then for the elections.
+/// For the name's release by its brokers, and then for the elections.
 const STEP_TIME_MAX: Duration = Duration::from_secs(60);
-const INTERRUPTED: &str = "the replacement was interrupted";
 
+/// The command checks the same when it is applied. This spares a load that would be in vain.
 pub(super) fn check_replaceable(image: &MetadataImage, name: &str) -> anyhow::Result<()> {
+    let level = Level::GUARDED_RESTORES;
+    ensure!(
+        image.feature_level >= level,
+        "this needs feature level {level}; use --as, or run `millrace features --raise {level}`"
+    );
+    let Some(topic) = image.topic(name) else {
+        return Ok(());
+    };
     let config = DeletionConfig::resolve(image.broker_configs.get(&None));
     ensure!(
         config.retention_ms > 0,
         "--replace needs deleted topics to be retained, but deleted.topic.retention.ms is 0; use --as"
     );
-    let Some(topic) = image.topic(name) else {
-        return Ok(());
-    };
     let mirrored = image.mirrors.topics.get(&topic.id);
     ensure!(
         mirrored.is_none_or(|it| it.is_writable()),
@@ -41,132 +43,100 @@ pub(super) fn check_replaceable(image: &MetadataImage, name: &str) -> anyhow::Re
     Ok(check_unprotected(image, topic.id, "replace it")?)
 }
 
-/// Returns once every partition of the restored topic has a leader under its new name. `offsets`
-/// are copied when the groups can no longer commit.
+/// Fails if a client could read the records of `source` under this name, and not before.
+pub(super) async fn check_readers(
+    client: &ControlClient,
+    image: &MetadataImage,
+    source: TopicId,
+    name: &str,
+    allows_new_readers: bool,
+) -> anyhow::Result<ReaderPolicy> {
+    let policy = |is_open_without_acls| ReaderPolicy {
+        allows_new_readers,
+        is_open_without_acls,
+    };
+    let check = |is_open| policy(is_open).check(image, source, name);
+    let mut is_open = false;
+    // Only the brokers know that setting, so they are asked if it makes a difference.
+    if check(true).is_ok() != check(false).is_ok() {
+        let asking = ask_brokers(client, async |brokers| {
+            let broker = brokers
+                .metadata(Some(&[]))
+                .await?
+                .brokers
+                .into_keys()
+                .next();
+            let configs = brokers.configs(Resource::Broker(broker)).await?;
+            let mut configs = configs.iter();
+            Ok(configs.any(|it| it.name == ALLOW_EVERYONE && it.value.as_deref() == Some("true")))
+        });
+        is_open = asking.await.with_context(|| {
+            format!("cannot ask the brokers who may read a topic without ACLs; create an ACL for topic {name}, or add --allow-new-readers")
+        })?;
+    }
+    check(is_open).map_err(|it| anyhow!(it))?;
+    Ok(policy(is_open))
+}
+
+/// Returns once every partition of the restored topic serves under its new name. `offsets` are
+/// those of the groups that began after the restored time.
 pub(super) async fn replace(
     client: &ControlClient,
-    name: &str,
+    mut assignment: NameAssignment,
+    may_replace: bool,
     offsets: RestoredOffsets,
 ) -> anyhow::Result<()> {
-    let image = whole_metadata(client).await?;
-    let loaded = offsets.topic;
-    let live = image.topic(name).map(|it| it.id);
-    // Another command may have been first.
-    if live != Some(loaded) {
-        check_replaceable(&image, name)?;
-        if let Some(topic) = live {
-            check_no_members(client, &image, topic).await?;
-        }
-        client.call(RestoreOffsets(offsets), ASK_TIME_MAX).await?;
-        // One request for both topics reserves the name against automatic creation.
-        let mut topics = Vec::from_iter(live.into_iter().chain([loaded]));
-        topics.retain(|it| image.topics.contains_key(it));
-        swap(client, name, loaded, topics)
-            .await
-            .context(INTERRUPTED)?;
-    }
-    await_leaders(client, loaded).await
-}
-
-async fn swap(
-    client: &ControlClient,
-    name: &str,
-    loaded: TopicId,
-    topics: Vec<TopicId>,
-) -> anyhow::Result<()> {
-    let deleted = client.call(DeleteTopics { topics }, ASK_TIME_MAX).await?;
-    let undeletion = RestoreTopic(TopicRestore {
-        name: loaded.to_string(),
-        new_name: name.to_owned(),
-        new_id: TopicId::random(rand::random),
-    });
-    // Whatever has failed, the restored topic must not stay deleted if it can have the name.
-    let undeleted = client.call(undeletion, STEP_TIME_MAX).await?;
-    if metadata(client).await?.topic(name).map(|it| it.id) != Some(loaded) {
-        for result in deleted.into_iter().chain(undeleted) {
-            result?;
-        }
-    }
-    Ok(())
-}
-
-/// A running member would commit its old position, which may lie beyond the restored end.
-async fn check_no_members(
-    client: &ControlClient,
-    image: &MetadataImage,
-    topic: TopicId,
-) -> anyhow::Result<()> {
-    let mut running = assigned_groups(client, image, topic).await?;
-    let mut after = None;
+    let deadline = Instant::now() + RUNNING_GROUPS_WAIT;
     loop {
-        let page = client.call(ExportOffsets { after }, ASK_TIME_MAX).await?;
-        after = page.last_key();
-        if after.is_none() {
+        let holder = metadata(client)
+            .await?
+            .topic(&assignment.name)
+            .map(|it| it.id);
+        // Another command may have been first.
+        if holder == Some(assignment.topic) {
             break;
         }
-        let readers = page.0.into_iter();
-        let readers = readers.filter(|(_, all)| all.iter().any(|it| it.topic == topic));
-        let groups = readers.map(|(name, _)| name).collect();
-        let summaries = client
-            .call(SummarizeGroups { groups }, ASK_TIME_MAX)
+        assignment.replaced = holder.filter(|_| may_replace);
+        client
+            .call(RestoreOffsets(offsets.clone()), ASK_TIME_MAX)
             .await?;
-        let with_members = summaries.0.into_iter().filter(|it| it.members > 0);
-        running.extend(with_members.map(|it| it.name));
+        let assigned = client
+            .call(AssignName(assignment.clone()), STEP_TIME_MAX)
+            .await;
+        match assigned {
+            Err(error)
+                if error.to_string().contains(RUNNING_GROUPS) && Instant::now() < deadline =>
+            {
+                sleep(Duration::from_secs(1)).await;
+            }
+            results => {
+                results?.pop().context("the reply is empty")??;
+                break;
+            }
+        }
     }
-    ensure!(
-        running.is_empty(),
-        "the replacement is loaded, but the groups {} have members. Stop them, or delete their offsets of this topic if they no longer read it",
-        some(&Vec::from_iter(running))
-    );
-    Ok(())
+    await_service(client, assignment.topic, &assignment.name).await
 }
 
-/// The groups with a member that reads the topic, whether or not they have committed yet.
-async fn assigned_groups(
+pub(super) async fn await_service(
     client: &ControlClient,
-    image: &MetadataImage,
     topic: TopicId,
-) -> anyhow::Result<BTreeSet<String>> {
-    let name = &image.topics[&topic].name;
-    let reads_topic = |group: &StoredGroup| match &group.members {
-        StoredMembers::Classic(generation) => {
-            let members = generation.members.iter();
-            // Other protocols, such as that of Connect, have assignments of their own.
-            let assignments = members.filter_map(|it| assignment(&it.assignment).ok());
-            assignments.flatten().any(|(it, _)| it == *name)
-        }
-        StoredMembers::Consumer(consumers) => {
-            let mut assigned = consumers.members.iter().flat_map(|it| &it.assigned);
-            assigned.any(|(it, _)| *it == topic)
-        }
-        StoredMembers::Roster(_) => false,
-    };
-    let shards = Vec::from_iter(0..u32::try_from(image.coordinators.len())?);
-    let mut names = BTreeSet::new();
-    let mut next = Some(PageStart::default());
-    while let Some(start) = next {
-        let shards = shards.clone();
-        let page = client
-            .call(LoadGroupPage { shards, start }, ASK_TIME_MAX)
-            .await?;
-        let mut groups = Vec::new();
-        next = page.append_to(&mut groups);
-        names.extend(groups.into_iter().filter(reads_topic).map(|it| it.name));
-    }
-    Ok(names)
-}
-
-async fn await_leaders(client: &ControlClient, topic: TopicId) -> anyhow::Result<()> {
+    name: &str,
+) -> anyhow::Result<()> {
     let deadline = Instant::now() + STEP_TIME_MAX;
     loop {
         let image = metadata(client).await?;
-        let record = image.topics.get(&topic).context(INTERRUPTED)?;
-        if record.partitions.iter().all(|it| it.leader.is_some()) {
+        let record = image
+            .topics
+            .get(&topic)
+            .context("it has been deleted meanwhile")?;
+        let has_leaders = record.partitions.iter().all(|it| it.leader.is_some());
+        if record.name == name && has_leaders && !image.has_pending_succession(topic) {
             return Ok(());
         }
         ensure!(
             Instant::now() < deadline,
-            "it is replaced, but some partitions have no leader; see `millrace status`"
+            "it is restored, but does not serve yet; see `millrace status`"
         );
         sleep(LOOK_PAUSE).await;
     }

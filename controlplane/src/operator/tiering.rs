@@ -1,18 +1,13 @@
 //! Restores a topic from the object store, and shows what the store has.
 
-use super::answers::{Answer, Answers, Form, TIME_MAX, newest};
-use super::backup::{self, TopicRestoreRequest};
+use super::answers::{Answers, TIME_MAX, newest};
+use super::backup::{self};
 use super::time::format_time;
-use super::waiting::{ASK_TIME_MAX, metadata};
-use anyhow::{Context, bail};
 use config_tables::backup::BackupConfig;
 use control_api::backup::BackupSummary;
-use control_api::calls::RestoreTopic;
 use control_api::client::ControlClient;
-use control_api::ids::TopicId;
 use control_api::inspection::{Inspected, Inspection, StoreState};
-use control_api::message::{ControlError, NodeStatus};
-use control_api::tiering::TopicRestore;
+use control_api::message::NodeStatus;
 use serde_json::{Value, json};
 
 /// What the metadata says about the object store. Brokers report its failures separately.
@@ -78,69 +73,4 @@ impl StoreSummary {
             self.state.tiered_bytes.div_ceil(1 << 20)
         )
     }
-}
-
-/// Loads the backup's copy of a topic that has lost records, or else brings back a deleted topic.
-pub async fn restore_topic(
-    client: &ControlClient,
-    request: &TopicRestoreRequest<'_>,
-    form: Form,
-) -> anyhow::Result<Answer> {
-    let TopicRestoreRequest { name, new_name, .. } = *request;
-    let failed = format!("cannot restore topic {name}");
-    let image = metadata(client).await?;
-    let existing = image.topic(name);
-    let load = async || {
-        let loaded = backup::load_topic(client, &image, request, form).await;
-        loaded.with_context(|| failed.clone())
-    };
-    if request.from_backup || request.partitions.is_some() {
-        return load().await;
-    }
-    // A topic that has lost records may have the name of one that was deleted before it.
-    if let Some(topic) = existing
-        && backup::needs_backup(client, &image, topic.id).await?
-    {
-        return load().await;
-    }
-    let new_id = TopicId::random(rand::random);
-    let restore = TopicRestore {
-        name: name.to_owned(),
-        new_name: new_name.to_owned(),
-        new_id,
-    };
-    let results = client.call(RestoreTopic(restore), ASK_TIME_MAX).await;
-    let topic = match results.context(failed.clone())?.pop() {
-        Some(Err(ControlError::TopicExists)) => {
-            bail!("{failed}: topic {new_name} exists; choose another name with --as")
-        }
-        Some(Err(ControlError::InvalidRequest(reason))) => match existing {
-            Some(_) if image.backup.restorable().is_some() => {
-                bail!("{failed}: {reason}; --from-backup loads the backup's copy of the live topic")
-            }
-            Some(_) | None => bail!("{failed}: {reason}"),
-        },
-        result => result.context("the reply is empty")?.context(failed)?,
-    };
-    let partitions = topic.partitions.len();
-    let text = match form {
-        Form::Json => format!(
-            "{:#}\n",
-            json!({ "topic": new_name, "partitions": partitions })
-        ),
-        // A retained topic keeps its id.
-        Form::Table if topic.id != new_id => {
-            format!(
-                "restored topic {new_name} with {partitions} partitions, its configs and its groups' offsets\n"
-            )
-        }
-        Form::Table => format!(
-            "restored topic {new_name} with {partitions} partitions and its configs\n\
-             not restored: the records that had not been uploaded, and the groups' committed offsets\n"
-        ),
-    };
-    Ok(Answer {
-        text,
-        healthy: true,
-    })
 }

@@ -1,26 +1,26 @@
 //! Restores a topic to an earlier time, from the history of the backup.
 //!
-//! A replacement is loaded under another name, so the live topic stays until that has succeeded. The
+//! A replacement is loaded under a hidden name, so the live topic stays until that has succeeded. The
 //! metadata shows how far a command has come, so a repetition continues it.
 
 use super::answers::{Answer, Form};
 use super::backup::{self, LoadSource, size};
-use super::replacement::{check_replaceable, replace};
+use super::replacement::{await_service, check_readers, check_replaceable, replace};
 use super::time::{describe_gap, format_time};
 use super::waiting::{ASK_TIME_MAX, metadata, whole_metadata};
 use anyhow::{Context, anyhow, bail, ensure};
 use config_tables::backup::{BackupConfig, HISTORY_MS};
 use control_api::backup::{
-    BackupChange, EarlierTopic, LoadPlan, RestoredOffsets, replacement_name,
+    BackupChange, EarlierTopic, LoadPlan, RestoredOffsets, is_hidden, replacement_name,
 };
-use control_api::calls::{
-    AlterConfigs, ChangeBackup, DeleteTopics, DescribeStorage, PurgeTopics, RestoreOffsets,
-};
-use control_api::client::{ClientError, ControlClient};
+use control_api::calls::{AlterConfigs, ChangeBackup, DeleteTopics, DescribeStorage, PurgeTopics};
+use control_api::client::ControlClient;
 use control_api::ids::TopicId;
 use control_api::image::{MetadataImage, TopicRecord};
-use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError};
+use control_api::level::Level;
+use control_api::message::{ConfigChange, ConfigOperation, ConfigResource};
 use control_api::retained::Purge;
+use control_api::succession::NameAssignment;
 use kafka_client::clock::wall_clock_ms;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -37,10 +37,20 @@ const SOURCES_MAX: usize = 8;
 /// What `topic restore` is asked for.
 pub struct TimeRestoreRequest<'a> {
     pub name: &'a str,
+    /// The id of the deleted topic. `None` for the topic that had the name at that time.
+    pub source: Option<&'a str>,
     pub at_ms: i64,
-    /// `None` to replace the topic.
-    pub new_name: Option<&'a str>,
+    pub target: RestoreTarget<'a>,
+    pub allows_new_readers: bool,
     pub wait: Duration,
+}
+
+#[derive(Clone, Copy)]
+pub enum RestoreTarget<'a> {
+    /// A new topic with unlimited retention.
+    Copy(&'a str),
+    /// The topic as it was, with its configs and its groups' offsets.
+    Name { name: &'a str, may_replace: bool },
 }
 
 /// `confirm` gets the effect of a replacement, and `progress` a line whenever the load advances.
@@ -54,30 +64,39 @@ pub async fn restore_topic_at(
     backup::summary(&metadata(client).await?)?;
     let image = whole_metadata(client).await?;
     let sources = find_sources(&image, request)?;
-    let name = request.new_name.unwrap_or(request.name);
-    let loading_name = request.new_name.map(str::to_owned);
-    let loading_name = loading_name.unwrap_or_else(|| replacement_name(name));
+    let (name, may_replace) = match request.target {
+        RestoreTarget::Copy(name) => (name, false),
+        RestoreTarget::Name { name, may_replace } => (name, may_replace),
+    };
+    let is_copy = matches!(request.target, RestoreTarget::Copy(_));
+    // The groups of a deleted topic read a copy that has its name, so they need their offsets.
+    let is_replacement =
+        !is_copy || name == request.name && image.feature_level >= Level::GUARDED_RESTORES;
+    let loading_name = if is_replacement {
+        replacement_name(name)
+    } else {
+        name.to_owned()
+    };
     let is_own = |id: TopicId| {
         let load = image.backup.loads.get(&id).filter(|it| !it.is_completed);
         load.is_some_and(|it| {
             it.at_ms == Some(request.at_ms) && sources.iter().any(|source| source.id == it.source)
         })
     };
-    // With its name still in use, the loaded topic was deleted to give it up.
-    let is_swapping = request.new_name.is_none() && image.topic(name).is_none();
-    let retained = image.retained_topics.values().map(|it| &it.record);
-    let interrupted = retained.filter(|it| is_swapping && it.name == loading_name);
-    let live = [name, &loading_name].map(|it| image.topic(it));
-    let mut candidates = live.into_iter().flatten().chain(interrupted);
-    let begun = candidates.find(|it| is_own(it.id));
-    let is_replacement = request.new_name.is_none();
+    let begun = image.topic(&loading_name).filter(|it| is_own(it.id));
     let time = format_time(request.at_ms);
+    if is_replacement {
+        ensure!(
+            may_replace || image.topic(name).is_none(),
+            "topic {name} exists"
+        );
+        check_replaceable(&image, name)?;
+    }
     if begun.is_none() {
         check_unused(&image, &loading_name)?;
         await_history(client, request.at_ms, &progress).await?;
     }
-    if is_replacement && begun.is_none_or(|it| it.name != name) {
-        check_replaceable(&image, name)?;
+    if is_replacement && image.topic(name).is_some() {
         confirm(&format!(
             "replaces topic {name} with its records, configs and groups' offsets of {time}. The present topic can be undeleted, unless a broker is short of space"
         ))?;
@@ -85,7 +104,7 @@ pub async fn restore_topic_at(
     progress(&format!("restoring the last backup before {time}"));
     let id = match begun {
         Some(topic) => topic.id,
-        None => begin(client, &sources, &loading_name, request).await?,
+        None => begin(client, &image, &sources, (name, &loading_name), request).await?,
     };
     let plan = backup::await_load(client, id, request.wait, &progress).await?;
     let earlier = plan.earlier.as_ref().filter(|it| it.partitions > 0);
@@ -98,29 +117,39 @@ pub async fn restore_topic_at(
     };
     let mut faults = find_faults(client, id, earlier).await?;
     let mut configs = earlier.configs.clone();
-    let offsets = later_offsets(client, id, earlier).await?;
+    if is_copy {
+        configs = backup::keeping_configs(configs);
+    }
     if is_replacement {
         ensure!(
             faults.is_empty(),
-            "it was not replaced, because {}. Topic {loading_name} has what could be restored; delete it before you try another time",
+            "it was not replaced, because {}. Discard the replacement with --cancel, and try another time or --as",
             faults.join(", and ")
         );
-        let replaced = replace(client, name, offsets).await;
-        replaced
-            .map_err(|it| anyhow!("{it:#}. To continue, repeat the command with --at {time}"))?;
+        let offsets = later_offsets(client, id, earlier).await?;
+        let image = whole_metadata(client).await?;
+        let allows = request.allows_new_readers;
+        let assignment = NameAssignment {
+            topic: id,
+            name: name.to_owned(),
+            token: TopicId::random(rand::random),
+            replaced: None,
+            configs: Some(configs),
+            readers: check_readers(client, &image, offsets.source, name, allows).await?,
+        };
+        let replaced = replace(client, assignment, may_replace, offsets).await;
+        if replaced.is_err() && metadata(client).await?.visible_topic(id).is_none() {
+            replaced.map_err(|it| {
+                anyhow!("{it:#}. The replacement stays loaded: repeat the command with --at {time}, or discard it with --cancel")
+            })?;
+        } else {
+            replaced?;
+        }
         faults = find_faults(client, id, earlier).await?;
     } else {
-        match client.call(RestoreOffsets(offsets), ASK_TIME_MAX).await {
-            Err(ClientError::Refused(ControlError::LimitReached(reason))) => {
-                faults.push(format!(
-                    "the groups that began later lack offsets: {reason}"
-                ));
-            }
-            result => result?,
-        }
-        configs = backup::keeping_configs(configs);
+        complete(client, id, configs).await?;
+        await_service(client, id, name).await?;
     }
-    complete(client, id, configs).await?;
     let text = match form {
         Form::Json => {
             let object = json!({
@@ -128,12 +157,12 @@ pub async fn restore_topic_at(
                 "time": format_time(plan.recovery_point_ms),
                 "snapshot": earlier.snapshot,
                 "bytes": plan.bytes,
-                "replaced": is_replacement,
+                "replaced": !is_copy,
                 "problems": faults,
             });
             format!("{object:#}\n")
         }
-        Form::Table if is_replacement => describe(name, &plan, None, &faults),
+        Form::Table if !is_copy => describe(name, &plan, None, &faults),
         Form::Table => {
             let image = metadata(client).await?;
             let partitions = image
@@ -158,6 +187,12 @@ fn find_sources<'a>(
     request: &TimeRestoreRequest<'_>,
 ) -> anyhow::Result<Vec<&'a TopicRecord>> {
     let mut deleted = Vec::from_iter(image.retained_topics.values());
+    if let Some(id) = request.source {
+        let source = deleted.iter().find(|it| it.record.id.to_string() == id);
+        return Ok(vec![
+            &source.context("it can no longer be undeleted")?.record,
+        ]);
+    }
     deleted.retain(|it| it.record.name == request.name && it.deleted_ms > request.at_ms);
     deleted.sort_by_key(|it| it.index);
     let mut deleted = deleted.into_iter().map(|it| &it.record);
@@ -200,8 +235,13 @@ fn check_unused(image: &MetadataImage, name: &str) -> anyhow::Result<()> {
     let load = image.backup.loads.get(&topic.id);
     match load.filter(|it| !it.is_completed).and_then(|it| it.at_ms) {
         Some(ms) => bail!(
-            "topic {name} is a restore to another time; continue that with --at {}, or delete it",
-            format_time(ms)
+            "topic {name} is a restore to another time; continue that with --at {}, or {}",
+            format_time(ms),
+            if is_hidden(name) {
+                "discard it with --cancel"
+            } else {
+                "delete it"
+            }
         ),
         None => bail!("topic {name} exists"),
     }
@@ -246,15 +286,24 @@ async fn await_history(
 /// and how many partitions it had, so the topic may be created more than once.
 async fn begin(
     client: &ControlClient,
+    image: &MetadataImage,
     mut sources: &[&TopicRecord],
-    name: &str,
+    (name, loading_name): (&str, &str),
     request: &TimeRestoreRequest<'_>,
 ) -> anyhow::Result<TopicId> {
     let mut partitions = sources[0].partitions.len();
     loop {
         let at_ms = request.at_ms;
         let from = LoadSource::Earlier { at_ms, partitions };
-        let id = backup::begin_load(client, sources[0], name, from).await?;
+        check_readers(
+            client,
+            image,
+            sources[0].id,
+            name,
+            request.allows_new_readers,
+        )
+        .await?;
+        let id = backup::begin_load(client, sources[0], loading_name, from).await?;
         let plan = backup::await_plan(client, id, request.wait).await?;
         if let Some(gap) = plan.earlier.as_ref().and_then(EarlierTopic::gap) {
             discard(client, id).await?;
@@ -271,6 +320,27 @@ async fn begin(
         }
         discard(client, id).await?;
     }
+}
+
+/// Deletes the replacement that is loaded, or being loaded, for this name.
+pub async fn cancel_replacement(
+    client: &ControlClient,
+    name: &str,
+    form: Form,
+) -> anyhow::Result<Answer> {
+    let image = metadata(client).await?;
+    let topic = image.topic(&replacement_name(name));
+    let topic = topic.context("no replacement is being loaded")?.id;
+    let cancellation = ChangeBackup(BackupChange::CancelReplacement(topic));
+    client.call(cancellation, ASK_TIME_MAX).await?;
+    let text = match form {
+        Form::Json => format!("{:#}\n", json!({ "topic": name, "status": "cancelled" })),
+        Form::Table => format!("discarded the replacement of topic {name}\n"),
+    };
+    Ok(Answer {
+        text,
+        healthy: true,
+    })
 }
 
 async fn discard(client: &ControlClient, topic: TopicId) -> anyhow::Result<()> {
@@ -335,8 +405,9 @@ fn describe(
     copy_replicas: Option<usize>,
     faults: &[String],
 ) -> String {
+    let offsets = copy_replicas.map_or(" and its groups' offsets", |_| "");
     let mut text = format!(
-        "restored topic {name} with its configs and its groups' offsets ({}, {})\n",
+        "restored topic {name} with its configs{offsets} ({}, {})\n",
         size(plan.bytes),
         backup::describe_point(plan.recovery_point_ms)
     );

@@ -1,10 +1,11 @@
 //! Refuses what would remove the records of a protected topic, and new topics below the cluster's
 //! minimums.
 
+use crate::meta::protection::{is_guarded, refusal};
 use config_tables::Configs;
 use config_tables::deletion::{self, DeletionConfig, is_protected, shortened_by};
 use config_tables::topic_config::{MIN_ISR, TopicConfig, broker_configs};
-use control_api::ids::{BrokerId, TopicId};
+use control_api::ids::BrokerId;
 use control_api::image::{MetadataImage, TopicRecord};
 use control_api::level::Level;
 use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, ControlError, NewTopic};
@@ -16,23 +17,6 @@ const CLUSTER_KEYS: [&str; 3] = [
     deletion::NEW_TOPIC_MIN_ISR,
     deletion::NEW_TOPIC_MIN_REPLICAS,
 ];
-
-/// `action` completes the sentence "... before you ...".
-pub(crate) fn check_unprotected(
-    image: &MetadataImage,
-    topic: TopicId,
-    action: &str,
-) -> Result<(), ControlError> {
-    let protected = image.topics.get(&topic);
-    let protected = protected.filter(|it| is_guarded(image, it));
-    protected.map_or(Ok(()), |it| Err(refusal(it, action)))
-}
-
-/// A mirror's copy follows its source, so its protection begins at its promotion.
-fn is_guarded(image: &MetadataImage, topic: &TopicRecord) -> bool {
-    let mirrored = image.mirrors.topics.get(&topic.id);
-    is_protected(&topic.configs) && mirrored.is_none_or(|it| it.is_promoted())
-}
 
 /// A tool that replaces all configs may not know of the protection, so it stays unless it is named.
 pub(super) fn keep_in_replacement(current: &Configs, change: &mut ConfigChange) {
@@ -52,14 +36,6 @@ pub(super) fn note_change(image: &mut MetadataImage, resource: &ConfigResource, 
         ConfigResource::Broker(broker) => drop(image.broker_configs.insert(*broker, configs)),
         ConfigResource::Group(_) => {}
     }
-}
-
-fn refusal(topic: &TopicRecord, action: &str) -> ControlError {
-    ControlError::PolicyViolation(format!(
-        "Topic {} is protected. Set {}=false in a request of its own before you {action}.",
-        topic.name,
-        deletion::PROTECTION
-    ))
 }
 
 pub(super) fn check_operation(

@@ -481,6 +481,14 @@ fn drop_erased(image: &mut MetadataImage, newest: &MetadataImage) -> Vec<String>
                 topic,
                 record: None,
             },
+            MetadataEvent::DeletionChanged {
+                topic,
+                record: None,
+            },
+            MetadataEvent::SuccessionChanged {
+                topic,
+                record: None,
+            },
             MetadataEvent::UndeletionChanged {
                 topic,
                 record: None,

@@ -66,6 +66,8 @@ pub(super) fn check_event(ours: &MetadataImage, event: &MetadataEvent) -> Checke
         | MetadataEvent::BackupChanged(_)
         | MetadataEvent::DeletedTopicChanged { .. }
         | MetadataEvent::RetainedTopicChanged { .. }
+        | MetadataEvent::DeletionChanged { .. }
+        | MetadataEvent::SuccessionChanged { .. }
         | MetadataEvent::UndeletionChanged { .. }
         | MetadataEvent::ManualTopicSet { .. }
         | MetadataEvent::MirrorChanged { .. }

@@ -41,7 +41,7 @@ impl<I: Io> StateMachine for Coordinator<I> {
     }
 }
 
-async fn load_pages<I: Io>(
+pub(super) async fn load_pages<I: Io>(
     peers: &Peers<I>,
     shards: &[u32],
 ) -> Result<Vec<StoredGroup>, ControlError> {

@@ -23,7 +23,7 @@ use crate::limits::GROUPS_HELD_UP_MS;
 use crate::messages::consumer_group::BeatAnswer;
 use crate::messages::group::{
     Description, Descriptions, GroupQuestion, JoinAnswer, JoinRefusal, ListedGroup, ListedGroups,
-    SyncAnswer, Ticket,
+    Name, SyncAnswer, Ticket,
 };
 use crate::messages::roster::RosterAnswer;
 use crate::metrics::ShardMetrics;
@@ -37,7 +37,7 @@ use crate::task::log_limit::LogLimit;
 use crate::task::select;
 use config_tables::group_config::{HEARTBEAT_INTERVAL_MS, SESSION_TIMEOUT_MS, group_value};
 use config_tables::topic_config::broker_value;
-use control_api::groups::StoredMembers;
+use control_api::groups::{StoredGroup, StoredMembers};
 use control_api::ids::BrokerId;
 use control_api::image::coordinator_shard;
 use dataplane_base::io::pressure;
@@ -274,6 +274,24 @@ impl<I: Io> Coordinator<I> {
         };
         self.insert(name, group, epoch);
         self.step_known(name, |_, _| {});
+    }
+
+    /// Whether this coordinator has the groups of the coordinator shard, in its current epoch.
+    pub(super) fn has_loaded(&self, shard: u32) -> bool {
+        let record = (self.metadata).with_image(|it| it.coordinators.get(shard as usize).copied());
+        let owned = record.filter(|it| it.owner == Some(self.broker));
+        owned.is_some_and(|it| self.loaded.borrow().get(&shard) == Some(&it.epoch))
+    }
+
+    /// A group that is no longer here is taken over again, so that the removal is stored.
+    pub(super) fn remove_members(
+        self: &Rc<Self>,
+        stored: StoredGroup,
+        ids: &[Name],
+    ) -> Result<(), ErrorCode> {
+        self.take_over(&stored.name, self.epoch(&stored.name)?, stored.members);
+        self.step_known(&stored.name, |group, now| group.remove_members(now, ids));
+        Ok(())
     }
 
     /// The groups that are here, as far as they are meant.

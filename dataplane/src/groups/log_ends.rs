@@ -3,6 +3,7 @@
 use crate::io::Io;
 use crate::log::Offset;
 use crate::partition::placement::routes::PartitionKey;
+use crate::shard::succession::is_withheld;
 use crate::shard::{Shard, log_sizes};
 use control_api::calls::ReportLogEnds;
 use control_api::groups::LogEnd;
@@ -18,7 +19,10 @@ pub(crate) async fn report<I: Io>(shard: Rc<Shard<I>>) {
             .io
             .sleep_until(shard.io.now().after_ms(PAUSE_MS))
             .await;
-        for ends in log_sizes::ends_led_here(&shard).chunks(PARTITIONS_PER_REPORT) {
+        let mut ends = log_sizes::ends_led_here(&shard);
+        // No group lags behind records that it cannot read yet.
+        shard.with_image(|image| ends.retain(|(key, _)| !is_withheld(image, key.topic)));
+        for ends in ends.chunks(PARTITIONS_PER_REPORT) {
             let entries = ends.iter().map(|(key, end)| entry(&shard, *key, *end));
             let request = ReportLogEnds(entries.collect());
             // What is missing comes with the next one.

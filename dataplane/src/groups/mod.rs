@@ -8,6 +8,7 @@ pub mod coordinator;
 mod fair_queue;
 pub(crate) mod log_ends;
 pub(crate) mod offsets_topic;
+pub(crate) mod rejoins;
 mod request_size;
 
 pub use dataplane_groups::groups::*;

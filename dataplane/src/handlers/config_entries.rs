@@ -5,9 +5,10 @@ use config_tables::config_key::{ConfigKey, ConfigType};
 use config_tables::group_config::{behind, group_keys};
 use config_tables::kafka_settings::{Change, kafka_settings};
 use config_tables::topic_config::{
-    BROKER_KEYS, DEFAULT_REPLICATION_FACTOR, HANDOVER_KEY, LOG_SCRUB_BYTES_PER_SECOND, LOGGER_KEY,
-    MIN_ISR, PROCESS_KEYS, REMOTE_BYTES_KEY, REMOTE_PARTITION_BYTES_KEY, REPLICA_LINGER_MS,
-    REPLICA_SLOW_MS, TOPIC_KEYS, broker_key, counts_for_one_broker, listener_key,
+    ALLOW_EVERYONE_KEY, BROKER_KEYS, DEFAULT_REPLICATION_FACTOR, HANDOVER_KEY,
+    LOG_SCRUB_BYTES_PER_SECOND, LOGGER_KEY, MIN_ISR, PROCESS_KEYS, REMOTE_BYTES_KEY,
+    REMOTE_PARTITION_BYTES_KEY, REPLICA_LINGER_MS, REPLICA_SLOW_MS, TOPIC_KEYS, broker_key,
+    counts_for_one_broker, listener_key,
 };
 use control_api::ids::BrokerId;
 use control_api::image::{MetadataImage, TopicRecord};
@@ -251,6 +252,16 @@ pub(super) fn of_broker<'a>(
     };
     let entries = entries.filter(shown).map(|(entry, _)| entry);
     let entries = entries.chain(of_listeners(image, Some(broker)));
+    let open = process
+        .in_force
+        .get(ALLOW_EVERYONE_KEY.name)
+        .map(|value| ConfigEntry {
+            key: &ALLOW_EVERYONE_KEY,
+            synonyms: static_value(&ALLOW_EVERYONE_KEY, value),
+            read_only: true,
+            otherwise: None,
+        });
+    let entries = entries.chain(open);
     entries.chain(of_process(image, broker, process)).collect()
 }
 

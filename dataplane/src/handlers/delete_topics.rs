@@ -13,9 +13,10 @@ use crate::shard::reconcile::configs_of_broker;
 use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use config_tables::topic_config::{DELETE_TOPIC_ENABLE, broker_value};
-use control_api::calls::DeleteTopics;
+use control_api::calls::{DeleteTopics, DeleteTopicsAs};
 use control_api::ids::TopicId;
 use control_api::image::{MetadataImage, TopicRecord};
+use control_api::level::Level;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use std::collections::{HashMap, HashSet};
 use wire::messages::delete_topics::{
@@ -74,9 +75,17 @@ pub(crate) async fn handle<I: Io>(
     let charged = mutation_quota::charge(services, context, &mut planned, mutations).await;
     let (ids, verdicts) = admin::split(planned);
     let asked = ids.len();
-    let deletion = DeleteTopics { topics: ids };
-    let answers =
-        admin::ask_topics_within(services, access, deletion, asked, request.timeout_ms).await;
+    let timeout_ms = request.timeout_ms;
+    let answers = if image.feature_level >= Level::GUARDED_RESTORES {
+        let deletion = DeleteTopicsAs {
+            topics: ids,
+            by: access.actor().deleter(),
+        };
+        admin::ask_topics_within(services, access, deletion, asked, timeout_ms).await
+    } else {
+        let deletion = DeleteTopics { topics: ids };
+        admin::ask_topics_within(services, access, deletion, asked, timeout_ms).await
+    };
     charged.refund_refused(services, &answers);
     let results = admin::merge(verdicts, answers);
     let deleted = || results.iter().flatten();

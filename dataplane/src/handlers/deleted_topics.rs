@@ -1,7 +1,7 @@
 //! Lists, undeletes and purges deleted topics, as [`kafka_client::deleted_topics`] describes it.
 
 use super::admin::{self, Refusal};
-use super::config_changes::Wanted;
+use super::config_changes::{Setting, Wanted};
 use super::private_resources::Entry;
 use super::staleness::Staleness;
 use super::{audit, delete_topics};
@@ -13,14 +13,15 @@ use crate::shard::services::Services;
 use crate::shard::strays;
 use crate::task::pace::Pace;
 use config_tables::deletion::DeletionConfig;
-use control_api::calls::{PurgeTopics, RestoreTopic};
+use control_api::calls::{AssignName, PurgeTopics, RestoreTopic};
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
 use control_api::retained::Purge;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
+use control_api::succession::NameAssignment;
 use control_api::tiering::TopicRestore;
-use kafka_client::deleted_topics::{DeletedTopic, PURGE, UNDELETE};
+use kafka_client::deleted_topics::{DeletedTopic, NEW_READERS, PURGE, REPLACE, UNDELETE};
 use std::path::Path;
 use wire::ErrorCode;
 
@@ -86,8 +87,19 @@ fn describe_retention(
         let record = partitions.get(*number as usize);
         record.is_some_and(|it| it.in_sync.contains(&broker))
     });
+    let is_down = |id: &BrokerId| image.brokers.get(id).is_some_and(|it| it.fenced);
+    let awaited = (0..)
+        .zip(partitions)
+        .filter(|(_, it)| it.in_sync.iter().any(is_down));
+    let holder = image.topic_ids.get(&retained.record.name);
+    let succession = holder.and_then(|it| image.successions.get(it));
+    let history = image.backup.restorable().and_then(|it| it.history);
     let config = DeletionConfig::resolve(image.broker_configs.get(&None));
     DeletedTopic {
+        awaited_partitions: awaited.map(|(number, _)| number).collect(),
+        is_replaced: succession.is_some_and(|it| it.predecessors.contains(&id)),
+        is_in_backup: image.feature_level >= Level::GUARDED_RESTORES
+            && history.is_some_and(|it| it.start_ms <= retained.deleted_ms),
         partitions: partitions.len(),
         deleted_ms: Some(retained.deleted_ms),
         expires_ms: Some(retained.deleted_ms.saturating_add(config.retention_ms)),
@@ -118,41 +130,71 @@ pub(super) async fn alter<I: Io>(
         name,
         "Delete on the deleted topic",
     )?;
-    match &wanted.settings[..] {
-        [one] if one.name == PURGE && !validate_only => purge(services, context, &image, id).await,
-        [one] if one.name == UNDELETE && !validate_only => {
-            let new_name = one.value.unwrap_or(name);
-            check_permission(
-                &context.access,
-                Operation::Create,
-                new_name,
-                "Create on the new name",
-            )?;
-            // The ACLs of the new name will decide who reads the records.
-            if new_name != name {
-                check_permission(
-                    &context.access,
-                    Operation::Read,
-                    name,
-                    "Read on the deleted topic",
-                )?;
-            }
-            let takes_ids = image.feature_level >= Level::RETAINED_TOPICS;
-            let restore = TopicRestore {
-                name: if takes_ids {
-                    id.to_string()
-                } else {
-                    name.to_owned()
-                },
-                new_name: new_name.to_owned(),
-                new_id: TopicId::random(|| services.io.random_u64()),
+    let value = |name: &str| {
+        let setting = wanted.settings.iter().find(|it| it.name == name);
+        setting.map(|it| it.value.unwrap_or_default())
+    };
+    let is_undeletion = |it: &Setting<'_>| [UNDELETE, REPLACE, NEW_READERS].contains(&it.name);
+    match (&wanted.settings[..], value(UNDELETE)) {
+        ([one], _) if one.name == PURGE && !validate_only => {
+            purge(services, context, &image, id).await
+        }
+        (all, Some(new_name)) if all.iter().all(is_undeletion) && !validate_only => {
+            let assignment = NameAssignment {
+                topic: id,
+                name: if new_name.is_empty() { name } else { new_name }.to_owned(),
+                token: TopicId::random(|| services.io.random_u64()),
+                replaced: value(REPLACE).map(parse_id).transpose()?,
+                configs: None,
+                readers: context
+                    .access
+                    .reader_policy(value(NEW_READERS) == Some("true")),
             };
-            undelete(services, context, restore).await
+            check_undeletion(services, &context.access, name, &assignment)?;
+            undelete(services, context, &image, assignment).await
         }
         _ => Err(Refusal::invalid_request(format!(
             "A deleted topic takes either {UNDELETE} or {PURGE}, without validation."
         ))),
     }
+}
+
+fn check_undeletion<I: Io>(
+    services: &Services<I>,
+    access: &Access<'_>,
+    old_name: &str,
+    wanted: &NameAssignment,
+) -> Result<(), Refusal> {
+    let name = &wanted.name;
+    check_permission(access, Operation::Create, name, "Create on the new name")?;
+    // The ACLs of the new name will decide who reads the records.
+    if name != old_name {
+        check_permission(
+            access,
+            Operation::Read,
+            old_name,
+            "Read on the deleted topic",
+        )?;
+    }
+    if wanted.replaced.is_some() {
+        check_permission(access, Operation::Delete, name, "Delete on the live topic")?;
+        check_deletion_enabled(services)?;
+    }
+    // Such a client could also change the ACLs afterwards.
+    let may_grant = || access.may(Operation::Alter, ResourceType::Cluster, CLUSTER_NAME);
+    if wanted.readers.allows_new_readers && access.has_authorizer() && !may_grant() {
+        let code = ErrorCode::TopicAuthorizationFailed;
+        return Err(Refusal::new(code, "Alter on the cluster is required"));
+    }
+    Ok(())
+}
+
+fn check_deletion_enabled<I: Io>(services: &Services<I>) -> Result<(), Refusal> {
+    if delete_topics::is_disabled(services) {
+        let code = ErrorCode::TopicDeletionDisabled;
+        return Err(Refusal::new(code, "Topic deletion is disabled."));
+    }
+    Ok(())
 }
 
 /// As for CreateTopics and DeleteTopics, the permission on the cluster counts for every topic.
@@ -179,10 +221,7 @@ async fn purge<I: Io>(
     image: &MetadataImage,
     id: TopicId,
 ) -> Result<(), Refusal> {
-    if delete_topics::is_disabled(services) {
-        let code = ErrorCode::TopicDeletionDisabled;
-        return Err(Refusal::new(code, "Topic deletion is disabled."));
-    }
+    check_deletion_enabled(services)?;
     let purge = Purge {
         topics: vec![id],
         index_max: image.index,
@@ -194,9 +233,26 @@ async fn purge<I: Io>(
 async fn undelete<I: Io>(
     services: &Services<I>,
     context: &RequestContext<'_>,
-    restore: TopicRestore,
+    image: &MetadataImage,
+    assignment: NameAssignment,
 ) -> Result<(), Refusal> {
-    let mut results = audit::call_batch(services, &context.access, RestoreTopic(restore)).await;
+    let level = Level::GUARDED_RESTORES;
+    let mut results = if image.feature_level >= level {
+        audit::call_batch(services, &context.access, AssignName(assignment)).await
+    } else if assignment.replaced.is_some() {
+        return Err(Refusal::invalid_request(format!(
+            "Replacing a topic needs feature level {level}."
+        )));
+    } else {
+        let takes_ids = image.feature_level >= Level::RETAINED_TOPICS;
+        let name = image.deleted_name(assignment.topic).filter(|_| !takes_ids);
+        let restore = TopicRestore {
+            name: name.map_or_else(|| assignment.topic.to_string(), str::to_owned),
+            new_name: assignment.name,
+            new_id: assignment.token,
+        };
+        audit::call_batch(services, &context.access, RestoreTopic(restore)).await
+    };
     let topic = results.pop().ok_or_else(Refusal::unknown_topic)??;
     let is_back = |image: &MetadataImage| image.topics.contains_key(&topic.id);
     admin::catch_up(services, context.ms_left(services.io.now()), is_back).await;

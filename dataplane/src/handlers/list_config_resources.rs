@@ -8,6 +8,7 @@ use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::services::Services;
 use crate::task::pace::Pace;
+use control_api::backup::is_hidden;
 use control_api::image::MetadataImage;
 use wire::messages::list_config_resources::{
     ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse,
@@ -68,7 +69,7 @@ fn wanted(request: &ListConfigResourcesRequest<'_>, version: i16) -> Result<Vec<
 async fn named(image: &MetadataImage, types: &[i8], pace: &mut Pace) -> Vec<(String, i8)> {
     let mut names = Vec::new();
     if types.contains(&TOPIC) {
-        for topic in image.topics.values() {
+        for topic in image.topics.values().filter(|it| !is_hidden(&it.name)) {
             pace.step().await;
             names.push((topic.name.clone(), TOPIC));
         }

@@ -227,10 +227,17 @@ pub(super) fn find<'a>(
         }
         None => name,
     };
-    match access.may(Operation::Read, ResourceType::Topic, name) {
-        true => image.topic(name).ok_or(ErrorCode::UnknownTopicOrPartition),
-        false => Err(ErrorCode::TopicAuthorizationFailed),
+    if !access.may(Operation::Read, ResourceType::Topic, name) {
+        return Err(ErrorCode::TopicAuthorizationFailed);
     }
+    let topic = image
+        .topic(name)
+        .ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    // The offset may be a position in the log that had the name before.
+    if image.has_pending_succession(topic.id) {
+        return Err(ErrorCode::CoordinatorLoadInProgress);
+    }
+    Ok(topic)
 }
 
 /// One partition's commit, whose times are still to be filled in.

@@ -125,7 +125,7 @@ pub(crate) async fn handle<I: Io>(
                 let mut topics =
                     topic_answers(&image, wanted.topics, offsets, unknown, &mut pace).await;
                 withhold_unstable(&image, &mut topics, &unstable, &mut pace).await;
-                if context.access.has_authorizer() {
+                if context.access.has_authorizer() || !image.backup.loads.is_empty() {
                     topics = without_hidden(&image, context, topics, are_named, &mut pace).await;
                 }
                 let error = ErrorCode::None;

@@ -10,6 +10,7 @@ use crate::task::select;
 use control_api::calls::DescribeSettings;
 use control_api::image::COORDINATOR_SHARDS;
 use control_api::message::BROKER_HEARTBEAT;
+use control_api::readers::ALLOW_EVERYONE;
 use std::collections::BTreeMap;
 
 const CONTROLLER_WAIT_MS: u64 = 2_000;
@@ -57,6 +58,9 @@ pub(super) async fn collect<I: Io>(shard: &Shard<I>) -> BTreeMap<String, String>
         );
     }
     values.extend(shard.security.described.clone());
+    if (shard.security.authorizer.as_ref()).is_some_and(|it| it.allows_without_acls()) {
+        values.insert(ALLOW_EVERYONE.to_owned(), true.to_string());
+    }
     let deadline = shard.io.now().after_ms(CONTROLLER_WAIT_MS);
     let asking = shard.peers.call_controller(DescribeSettings);
     if let Some(Ok(settings)) = select::until(&shard.io, deadline, asking).await {

@@ -3,18 +3,17 @@
 
 use super::source::Source;
 use crate::io::Io;
-use crate::security::authorizer::{Authorizer, Requester};
+use crate::security::authorizer::Authorizer;
 use anyhow::{Context, Result};
+use control_api::readers::ALLOW_EVERYONE;
 use control_api::security::acl::{
-    Acl, AclEntry, Operation, PatternType, Permission, ResourcePattern, ResourceType,
+    Acl, AclEntry, Operation, Permission, ResourcePattern, topic_patterns,
 };
 use kafka_client::Client;
 use kafka_client::configs::Resource;
 use kafka_client::error::code_of;
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
 
-const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
 const PLACEHOLDER_PRINCIPAL: &str = "User:millrace-mirror-placeholder";
 const OPT_OUT: &str = "use --no-acls (`mirror alter --acls false`) to let everyone read them";
 
@@ -52,7 +51,7 @@ impl Exposure {
 /// False if no topic can be exposed, whatever the source does.
 pub(super) fn is_at_risk<I: Io>(source: &Source<I>) -> bool {
     let authorizer = source.shard.security.authorizer.as_ref();
-    let is_open = authorizer.is_none_or(|it| it.only_audits() || allows_without_acls(it));
+    let is_open = authorizer.is_none_or(|it| it.only_audits() || it.allows_without_acls());
     source.definition.copies_acls && is_open
 }
 
@@ -74,12 +73,13 @@ pub(super) async fn find_exposure<I: Io>(
     }
     let image = source.shard.image();
     let mut open_here = topics.to_vec();
-    open_here.retain(|topic| !patterns_of(topic).any(|it| image.security.acls.contains_key(&it)));
+    open_here
+        .retain(|topic| !topic_patterns(topic).any(|it| image.security.acls.contains_key(&it)));
     if !open_here.is_empty() && allows_everyone(source, client).await? {
         match client.acls().await {
             Ok(acls) => {
                 let patterns = BTreeSet::from_iter(acls.into_iter().map(|it| it.pattern));
-                open_here.retain(|topic| patterns_of(topic).any(|it| patterns.contains(&it)));
+                open_here.retain(|topic| topic_patterns(topic).any(|it| patterns.contains(&it)));
             }
             // Without the permission to list them, any topic may have one.
             Err(error) if code_of(&error).is_some() => {}
@@ -100,7 +100,7 @@ pub(super) async fn placeholders<I: Io>(
 ) -> Result<Vec<Acl>> {
     let authorizer = source.shard.security.authorizer.as_ref();
     if emptied.is_empty()
-        || !authorizer.is_some_and(allows_without_acls)
+        || !authorizer.is_some_and(Authorizer::allows_without_acls)
         || allows_everyone(source, client).await?
     {
         return Ok(Vec::new());
@@ -115,15 +115,6 @@ pub(super) async fn placeholders<I: Io>(
         },
     };
     Ok(emptied.into_iter().map(placeholder).collect())
-}
-
-fn allows_without_acls(authorizer: &Authorizer) -> bool {
-    let anonymous = Requester {
-        principal: "",
-        address: Ipv4Addr::UNSPECIFIED.into(),
-    };
-    let grants = authorizer.grants(&Default::default(), anonymous, ResourceType::Topic, "");
-    grants.allows(Operation::Read)
 }
 
 /// Whether a topic without ACLs is open at the source. If the mirror has no identity there, anybody
@@ -142,17 +133,4 @@ async fn allows_everyone<I: Io>(source: &Source<I>, client: &mut Client) -> Resu
         Err(error) if code_of(&error).is_some() => Ok(false),
         Err(error) => Err(error),
     }
-}
-
-/// Every pattern that applies to the topic.
-fn patterns_of(topic: &str) -> impl Iterator<Item = ResourcePattern> {
-    let literals = [topic, "*"].map(|name| (PatternType::Literal, name));
-    let prefixes =
-        (1..=topic.len()).filter_map(|end| Some((PatternType::Prefixed, topic.get(..end)?)));
-    let patterns = literals.into_iter().chain(prefixes);
-    patterns.map(|(pattern_type, name)| ResourcePattern {
-        resource_type: ResourceType::Topic,
-        pattern_type,
-        name: name.to_owned(),
-    })
 }

@@ -9,6 +9,8 @@ use crate::security::authorizer::{Acls, Authorizer, Denial, Grants, Requester, T
 use crate::security::usage::Usage;
 use crate::shard::Shard;
 use control_api::audit::Actor;
+use control_api::backup::is_hidden;
+use control_api::readers::ReaderPolicy;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use wire::ApiKey;
 
@@ -92,7 +94,8 @@ impl<'a> Access<'a> {
     /// Checks another permission than the API's rule.
     #[inline]
     pub fn may(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
-        let is_allowed = (self.authorizer).is_none_or(|it| self.check(it, operation, kind, name));
+        let is_allowed = !is_hidden_topic(kind, name)
+            && (self.authorizer).is_none_or(|it| self.check(it, operation, kind, name));
         if is_allowed {
             let client = || {
                 (
@@ -121,6 +124,7 @@ impl<'a> Access<'a> {
     /// All that the client may do on a resource. It bypasses the connection's cache, which a listing would flood.
     pub fn grants(&self, kind: ResourceType, name: &str) -> Grants {
         match self.enforcer() {
+            _ if is_hidden_topic(kind, name) => Grants::default(),
             Some(authorizer) => self.shard.grants(authorizer, self.peer, kind, name),
             None => Grants::ALL,
         }
@@ -143,6 +147,14 @@ impl<'a> Access<'a> {
     /// `None` if the client sees every topic because no ACLs are enforced.
     pub fn viewer(&self) -> Option<TopicViewer> {
         (self.enforcer()).map(|authorizer| authorizer.viewer(requester(self.peer)))
+    }
+
+    /// Where no ACLs are enforced, everybody could read the records before, too.
+    pub(crate) fn reader_policy(&self, allows_new_readers: bool) -> ReaderPolicy {
+        ReaderPolicy {
+            allows_new_readers: allows_new_readers || !self.has_authorizer(),
+            is_open_without_acls: self.authorizer.is_some_and(Authorizer::allows_without_acls),
+        }
     }
 
     fn enforcer(&self) -> Option<&Authorizer> {
@@ -176,6 +188,12 @@ impl<'a> Access<'a> {
         self.shard.audit(authorizer, self.peer, &denial);
         authorizer.only_audits()
     }
+}
+
+/// A replacement that is being loaded is denied to everybody, also without an authorizer.
+#[inline]
+fn is_hidden_topic(kind: ResourceType, name: &str) -> bool {
+    kind == ResourceType::Topic && is_hidden(name)
 }
 
 fn requester(peer: &Peer) -> Requester<'_> {

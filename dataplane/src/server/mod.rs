@@ -118,10 +118,12 @@ impl<I: Io> Server<I> {
         shard.io.spawn(active_shards::run(shard.clone()));
         shard.io.spawn(tiering::run(shard.clone()));
         // All mostly wait for new metadata, so one wake-up serves them.
-        let copies = futures::future::join3(
+        let copies = futures::future::join5(
             offsets_topic::run(shard.clone()),
             crate::mirror::run(shard.clone()),
             crate::shard::missed_markers::run(shard.clone()),
+            crate::shard::succession::run(shard.clone()),
+            crate::groups::rejoins::run(shard.clone(), coordinator.clone()),
         );
         shard.io.spawn(async move { copies.await.0 });
         let shares = Shares::start(shard.clone());

@@ -10,9 +10,10 @@ use crate::shard::held::{Fate, Held};
 use crate::shard::slots::renew_slot;
 use crate::shard::strays::Found;
 use crate::shard::{Shard, closed_files, health, moved_away, strays};
-use config_tables::topic_config::{Origin, TimestampType, TopicConfig};
+use config_tables::topic_config::{Origin, TimestampType, TopicConfig, broker_configs};
 use control_api::ids::TopicId;
-use control_api::image::{MetadataImage, PartitionRecord};
+use control_api::image::{MetadataImage, PartitionRecord, TopicRecord};
+use control_api::partitions::topic_config;
 use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -363,18 +364,23 @@ async fn retain<I: Io>(
     held: Option<Held<I>>,
     directory: &Path,
 ) -> Result<(), LogError> {
-    let note_size = |bytes: u64| (shard.placement.retained).insert(key, directory, shard.id, bytes);
+    let note = |bytes: u64, log_end: Option<Offset>| {
+        (shard.placement.retained).insert(key, directory, shard.id, bytes, log_end);
+    };
     shard.placement.set_deleted(key, true);
     let partition = match held {
         Some(Held::Open(partition)) => Some(partition),
         _ => None,
     };
-    note_size(partition.as_ref().map_or(0, |it| it.log().bytes()));
+    note(partition.as_ref().map_or(0, |it| it.log().bytes()), None);
     // Closing and measuring need file descriptors.
     let _permit = shard.log_shared.deletions.acquire(1).await;
+    let mut log_end = None;
     if let Some(partition) = partition {
         partition.close_for_move().await;
         let log = partition.log();
+        log_end = Some(log.log_end());
+        note(log.bytes(), log_end);
         if log.synced() == log.log_end() {
             log.release().await?;
         }
@@ -383,7 +389,7 @@ async fn retain<I: Io>(
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             shard.placement.retained.remove(key);
         }
-        bytes => note_size(bytes?),
+        bytes => note(bytes?, log_end),
     }
     Ok(())
 }
@@ -410,6 +416,48 @@ pub(super) async fn leave_closed<I: Io>(
     shard.held.borrow_mut().insert(key, Held::Leaving(None));
     leave(shard.clone(), key, None, directory, fate).await;
     true
+}
+
+/// Opens and closes a log that an earlier process has retained, so that its end is known.
+pub(super) async fn reopen_retained<I: Io>(
+    shard: &Rc<Shard<I>>,
+    key: PartitionKey,
+    topic: &TopicRecord,
+    directory: PathBuf,
+) -> Result<(), LogError> {
+    if shard.held.borrow().contains_key(&key) {
+        return Ok(());
+    }
+    shard.held.borrow_mut().insert(key, Held::Leaving(None));
+    let config = shard.with_image(|image| {
+        let defaults = broker_configs(
+            image.broker_configs.get(&Some(shard.broker)),
+            image.broker_configs.get(&None),
+        );
+        log_config(&topic_config(image, topic, &defaults))
+    });
+    let record = topic.partitions.get(key.partition as usize);
+    let is_replicated = record.is_some_and(|it| it.replicas.len() > 1);
+    let config = LogConfig {
+        existed_before: true,
+        is_sole_replica: !is_replicated,
+        skips_corruption: is_replicated,
+        retention_ms: -1,
+        retention_bytes: -1,
+        ..config
+    };
+    let identity = PartitionIdentity {
+        topic: topic.name.clone(),
+        partition: key.partition,
+    };
+    let (held, result) = match Box::pin(open_log(shard, &directory, identity, config)).await {
+        Ok(partition) => (Some(Held::Open(partition)), Ok(())),
+        // The caller tries again.
+        Err(LogError::Io(error)) if is_shortage(&error) => (None, Ok(())),
+        Err(error) => (None, Err(error)),
+    };
+    Box::pin(leave(shard.clone(), key, held, directory, Fate::Retain)).await;
+    result
 }
 
 /// Acts on what an earlier process left of partitions that are deleted or were moved away, once it

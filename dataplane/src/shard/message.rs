@@ -129,6 +129,8 @@ impl Changed {
             | MetadataEvent::BackupChanged(_)
             | MetadataEvent::DeletedTopicChanged { .. }
             | MetadataEvent::RetainedTopicChanged { .. }
+            | MetadataEvent::DeletionChanged { .. }
+            | MetadataEvent::SuccessionChanged { .. }
             | MetadataEvent::UndeletionChanged { .. }
             | MetadataEvent::ManualTopicSet { .. }
             | MetadataEvent::MirrorChanged { .. }

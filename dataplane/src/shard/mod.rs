@@ -47,6 +47,7 @@ pub(crate) mod services;
 pub(crate) mod slots;
 pub(crate) mod standing;
 pub mod strays;
+pub(crate) mod succession;
 pub(crate) mod task_state;
 pub(crate) mod transaction_router;
 pub mod unflushed;
@@ -97,7 +98,7 @@ use std::ops::Deref;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// A periodic task misses the CPU's cache several times for each partition.
 const STEPS_PER_VISIT: usize = 4;
@@ -170,6 +171,8 @@ pub struct Shard<I: Io> {
     pub(crate) tiering: Rc<TieringContext<I>>,
     pub(crate) rewinds: PartitionTasks,
     missed_markers: PartitionTasks,
+    /// The leaders that [`succession::may_serve`] has refused.
+    withheld: RefCell<BTreeSet<PartitionKey>>,
     missed_marker_log: LogLimit,
 }
 
@@ -282,6 +285,7 @@ impl<I: Io> Shard<I> {
             reached: parts.reached,
             rewinds: PartitionTasks::default(),
             missed_markers: PartitionTasks::default(),
+            withheld: RefCell::default(),
             missed_marker_log: LogLimit::default(),
         })
     }
@@ -326,6 +330,11 @@ impl<I: Io> Shard<I> {
         held.values()
             .filter(|it| matches!(it, Held::Leaving(_)))
             .count()
+    }
+
+    /// Whether every shard of this broker has the metadata of this index.
+    pub(crate) fn have_all_reached(&self, index: u64) -> bool {
+        (self.reached.iter()).all(|it| it.load(Ordering::Acquire) >= index)
     }
 
     /// A partition whose log is open here, whoever leads it.

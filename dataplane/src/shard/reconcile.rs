@@ -15,7 +15,7 @@ use crate::shard::{Shard, standing};
 use config_tables::topic_config::{
     RACK_AWARE_SELECTOR, REPLICA_LINGER_MS, TopicConfig, broker_configs, broker_value,
 };
-use control_api::ids::BrokerId;
+use control_api::ids::{BrokerId, TopicId};
 use control_api::image::{MetadataImage, TopicRecord};
 use control_api::level::Level;
 use control_api::partitions::topic_config;
@@ -89,7 +89,22 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, before: &MetadataImag
         let deleted = image.retained_topics.keys().chain(&metadata.deleted);
         shard.deleted_at_start.borrow_mut().extend(deleted);
     }
+    let fate_of = |topic: TopicId| {
+        if image.retained_topics.contains_key(&topic) {
+            Fate::Retain
+        } else if metadata.deleted.contains(&topic) {
+            Fate::Delete
+        } else {
+            Fate::SetAside
+        }
+    };
     let take = |topic: &TopicRecord| {
+        // The topic that had the name leaves first, because their metrics have the same labels.
+        let former = before.topic_ids.get(&topic.name);
+        if let Some(former) = former.filter(|id| !image.topics.contains_key(*id)) {
+            let route = shard.partitions.routes.borrow_mut().remove(*former);
+            route.inspect(|it| leave_topic(shard, before, it, fate_of(it.id)));
+        }
         let mut config = topic_config(image, topic, &configs);
         if let Some(mirrored) = image.mirrors.topics.get(&topic.id) {
             config = config.mirrored(mirrored.is_writable());
@@ -131,14 +146,7 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, before: &MetadataImag
         }
     };
     for route in gone {
-        let fate = if image.retained_topics.contains_key(&route.id) {
-            Fate::Retain
-        } else if metadata.deleted.contains(&route.id) {
-            Fate::Delete
-        } else {
-            Fate::SetAside
-        };
-        leave_topic(shard, before, &route, fate);
+        leave_topic(shard, before, &route, fate_of(route.id));
     }
     for topic in &metadata.deleted {
         shard.deleted_topics.borrow_mut().insert(*topic);

@@ -1,5 +1,6 @@
 //! The closed replicas of deleted topics that are on this broker's disk. All shards share the list.
 
+use crate::log::Offset;
 use crate::partition::placement::routes::{PartitionKey, ShardId};
 use control_api::ids::TopicId;
 use std::collections::BTreeMap;
@@ -20,18 +21,31 @@ struct Replica {
     /// Only this shard touches the files.
     shard: ShardId,
     bytes: u64,
+    /// `None` unless this process has closed the log.
+    log_end: Option<Offset>,
 }
 
 impl RetainedReplicas {
     /// Adds a replica, or corrects its size. `directory` is that of the partition.
-    pub(super) fn insert(&self, key: PartitionKey, directory: &Path, shard: ShardId, bytes: u64) {
+    pub(super) fn insert(
+        &self,
+        key: PartitionKey,
+        directory: &Path,
+        shard: ShardId,
+        bytes: u64,
+        log_end: Option<Offset>,
+    ) {
         let mut topics = self.lock();
         let files = topics.entry(key.topic).or_insert_with(|| RetainedFiles {
             directory: directory.with_file_name(""),
             replicas: BTreeMap::new(),
             bytes: 0,
         });
-        let replica = Replica { shard, bytes };
+        let replica = Replica {
+            shard,
+            bytes,
+            log_end,
+        };
         let replaced = files.replicas.insert(key.partition, replica);
         files.bytes += bytes;
         files.bytes -= replaced.map_or(0, |it| it.bytes);
@@ -47,6 +61,17 @@ impl RetainedReplicas {
         if files.replicas.is_empty() {
             topics.remove(&key.topic);
         }
+    }
+
+    /// `None` if the replica is not in the list, and `Some(None)` if its end is unknown.
+    pub(super) fn log_end(&self, key: PartitionKey) -> Option<Option<Offset>> {
+        Some(
+            self.lock()
+                .get(&key.topic)?
+                .replicas
+                .get(&key.partition)?
+                .log_end,
+        )
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -38,12 +38,7 @@ async fn review<I: Io>(shard: &Rc<Shard<I>>) {
     let volume = shard.io.volume_bytes(&shard.data).await;
     let is_full = shard.log_shared.disk.is_full();
     let needed = volume.map_or(0, missing_bytes).max(is_full.into());
-    let evicted = shard.with_image(|image| {
-        // `topic restore --replace` deletes the restored topic for a moment.
-        let mut evictable = sizes.clone();
-        evictable.retain(|topic, _| is_full || !image.is_pending_replacement(*topic));
-        oldest_with(image, &evictable, needed)
-    });
+    let evicted = shard.with_image(|image| oldest_with(image, &sizes, needed));
     for topic in sizes.into_keys() {
         review_topic(shard, topic, evicted.contains(&topic)).await;
     }

@@ -6,7 +6,7 @@ use crate::partition::placement::routes::{PartitionKey, PartitionSlot, Place};
 use crate::partition::{Followers, Partition};
 use crate::shard::backup_port::backup_config;
 use crate::shard::held::Held;
-use crate::shard::{Shard, missed_markers, new_epochs, rewinds};
+use crate::shard::{Shard, missed_markers, new_epochs, rewinds, succession};
 use config_tables::topic_config::TopicConfig;
 use control_api::ids::{RegisteredBroker, TopicId};
 use control_api::image::PartitionRecord;
@@ -89,6 +89,9 @@ pub(super) fn slot<I: Io>(
                 shard.missed_markers.request(key);
                 return PartitionSlot::NotReady;
             }
+            if !succession::may_serve(shard, key, partition) {
+                return PartitionSlot::NotReady;
+            }
             PartitionSlot::Open(partition.clone())
         }
         // The metadata is older than the log: nobody knows yet who else has it, and so how far consumers may see.
@@ -96,7 +99,8 @@ pub(super) fn slot<I: Io>(
             PartitionSlot::NotReady
         }
         (Some(Held::Open(partition)), true)
-            if shard.with_image(|image| !missed_markers::of(image, key).is_empty()) =>
+            if shard.with_image(|image| !missed_markers::of(image, key).is_empty())
+                || !succession::may_serve(shard, key, partition) =>
         {
             resign(partition, record);
             PartitionSlot::NotReady

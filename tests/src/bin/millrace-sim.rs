@@ -8,6 +8,7 @@ use millrace_tests::cluster::coverage::Coverage;
 use millrace_tests::cluster::kinds::Kinds;
 use millrace_tests::cluster::logged_effects;
 use millrace_tests::cluster::run::{Length, run_with};
+use millrace_tests::cluster::undo;
 use millrace_tests::sim::speaker;
 use millrace_tests::sweep::parse_seeds;
 use tracing_subscriber::filter::LevelFilter;
@@ -15,7 +16,7 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 use tracing_subscriber::prelude::*;
 
-const USAGE: &str = "usage: scripts/sim [--seed S | --seeds A..B] [--steps N=20 | --minutes M] [--factor F=3] [--faults KINDS] [--always KINDS] [--keep-going] [--twice] [--log]
+const USAGE: &str = "usage: scripts/sim [--seed S | --seeds A..B] [--steps N=20 | --minutes M] [--factor F=3] [--faults KINDS] [--always KINDS] [--undo] [--keep-going] [--twice] [--log]
   --steps   number of faults to inject, one after another
   --minutes simulated minutes during which faults are injected
   --factor  replication factor, up to 3
@@ -24,6 +25,7 @@ const USAGE: &str = "usage: scripts/sim [--seed S | --seeds A..B] [--steps N=20 
             compaction, transactions, balancing, tiering, shares, mirror, incident, shard-moves, small-budgets, backup,
             wrong-clock and vanishing-directory
   --always  kinds that every seed has, beside those that it draws
+  --undo    runs histories of undeletions, replacements and purges of one name, with --steps of those
   --keep-going  runs the remaining seeds after one has failed
   --twice   runs each seed a second time and fails if anything differs
   --log     prints what brokers and controllers log, with the simulated time and host number on each line";
@@ -43,6 +45,7 @@ struct History {
     factor: i16,
     kinds: Kinds,
     always: Kinds,
+    is_undo: bool,
 }
 
 impl Options {
@@ -54,6 +57,7 @@ impl Options {
                 factor: 3,
                 kinds: Kinds::ALL,
                 always: Kinds::NONE,
+                is_undo: false,
             },
             twice: false,
             keep_going: false,
@@ -62,6 +66,7 @@ impl Options {
         let history = &mut options.history;
         while let Some(argument) = arguments.next() {
             match argument.as_str() {
+                "--undo" => history.is_undo = true,
                 "--twice" => options.twice = true,
                 "--keep-going" => options.keep_going = true,
                 "--faults" => history.kinds = Kinds::parse(&arguments.next()?)?,
@@ -78,7 +83,8 @@ impl Options {
                 _ => return None,
             }
         }
-        Some(options)
+        let has_minutes = matches!(options.history.length, Length::Minutes(_));
+        (!(options.history.is_undo && has_minutes)).then_some(options)
     }
 }
 
@@ -112,6 +118,9 @@ impl fmt::Display for History {
             Length::Steps(steps) => write!(f, "--steps {steps}")?,
             Length::Minutes(minutes) => write!(f, "--minutes {minutes}")?,
         }
+        if self.is_undo {
+            return f.write_str(" --undo");
+        }
         write!(f, " --factor {} --faults {}", self.factor, self.kinds)?;
         match self.always {
             Kinds::NONE => Ok(()),
@@ -138,7 +147,10 @@ fn main() -> ExitCode {
     let coverage = Coverage::default();
     for seed in seeds {
         let kinds = history.kinds.draw(seed).union(history.always);
-        let once = || run_with(seed, history.length, history.factor, kinds);
+        let once = || match history.length {
+            Length::Steps(steps) if history.is_undo => undo::run(seed, steps),
+            length => run_with(seed, length, history.factor, kinds),
+        };
         let outcome = std::panic::catch_unwind(|| {
             let outcome = once();
             if twice {

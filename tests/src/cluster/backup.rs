@@ -361,7 +361,8 @@ fn check_topic_load(restored: &mut Cluster, restore: &Restore) {
 
 /// Lets a restored cluster load its logs, with crashes and a faulty store, and reads them.
 fn load(cluster: &mut Cluster) -> BTreeMap<Place, RestoredLog> {
-    let places = cluster.places();
+    let mut places = cluster.places();
+    places.retain(|it| !control_api::backup::is_hidden(&it.topic));
     // Whatever is missing then was not restored.
     let keeping = [
         ("cleanup.policy", "delete"),

@@ -18,6 +18,7 @@ use dataplane::control::{Link, LinkMetrics};
 use dataplane::io::Io;
 use dataplane::limits::CONNECTIONS_MAX;
 use dataplane::metrics::Metrics;
+use dataplane::security::authorizer::{Authorizer, AuthorizerSettings};
 use dataplane::security::{Listener, Security};
 use dataplane::settings::ShardSettings;
 use dataplane::shard::mesh::Sender;
@@ -184,6 +185,10 @@ async fn run(
         // The shards then lend each other memory for remote reads.
         budgets.remote_reads = 1 << 20;
     }
+    let authorizer = AuthorizerSettings {
+        authorizer_class_name: (control.borrow().has_authorizer).then(|| "standard".to_owned()),
+        ..AuthorizerSettings::default()
+    };
     let shape = Shape {
         budgets,
         broker: options.id,
@@ -204,11 +209,14 @@ async fn run(
         journal: options.journal.map(|it| it.initial().config()),
         connections_max: CONNECTIONS_MAX,
         secret: SecretSource::None,
-        security: Arc::new(Security::open(Listener::plaintext(
-            address(options.port),
-            registration.host.clone(),
-            registration.port,
-        ))),
+        security: Arc::new(Security {
+            authorizer: Authorizer::load(&authorizer).unwrap(),
+            ..Security::open(Listener::plaintext(
+                address(options.port),
+                registration.host.clone(),
+                registration.port,
+            ))
+        }),
     };
     let metrics = Metrics::new().unwrap();
     let link_metrics = LinkMetrics::new(&metrics.registry).unwrap();

@@ -102,6 +102,8 @@ pub struct ControlPlane {
     /// Whether the balancer runs. Most tests place replicas themselves.
     pub balances: bool,
     pub has_small_budgets: bool,
+    /// Whether brokers that start enforce the ACLs.
+    pub has_authorizer: bool,
     /// The setting of the brokers that start from now on.
     pub active_shards_min: Option<usize>,
     /// How often packed transactional ids were evicted.
@@ -150,6 +152,7 @@ impl ControlPlane {
             witness: None,
             balances: false,
             has_small_budgets: false,
+            has_authorizer: false,
             active_shards_min: None,
             evictions: 0,
             clock_offset_ms: SimOptions::seeded(0).wall_clock_ms,

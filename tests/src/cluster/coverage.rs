@@ -128,6 +128,8 @@ pub enum Effect {
     /// A restore ended a transaction that was open at the cut.
     RestoreWroteMarker,
     TopicUndeleted,
+    /// Another topic had been created under its name.
+    TopicUndeletedOverAnother,
     /// A broker lost its disk or its power, or had a full disk, while the topic was deleted.
     DeletedTopicSurvivedLoss,
     TopicReplaced,

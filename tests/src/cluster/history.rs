@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use config_tables::backup::HISTORY_MS;
-use control_api::backup::{BackupChange, EarlierTopic};
+use control_api::backup::{BackupChange, EarlierTopic, REPLACEMENT_PREFIX, replacement_name};
 use control_api::calls::{ChangeBackup, DescribeStorage, FetchOffsets};
 use control_api::ids::TopicId;
 use control_api::message::{ConfigResource, NewTopic, OffsetSelection};
@@ -17,7 +17,6 @@ use super::by_id::Place;
 use super::checks::restored::{Restore, RestoredLog};
 use super::committed::{self, Committed, call};
 use super::coverage::Effect;
-use super::kinds::Kind;
 use super::transactional::calls::GROUP;
 use super::undeletion;
 use super::workload::Work;
@@ -48,6 +47,8 @@ struct Load {
     cut: usize,
     source: TopicId,
     topic: TopicId,
+    /// Whether it is hidden until it gets its name, and has the groups' offsets.
+    is_replacement: bool,
 }
 
 pub fn set_length(cluster: &Cluster, ms: u64) {
@@ -55,7 +56,7 @@ pub fn set_length(cluster: &Cluster, ms: u64) {
     cluster.set_configs(ConfigResource::Broker(None), &configs);
 }
 
-/// As `restore-topic` does, or with a time as `topic restore` does. It does not wait, and returns
+/// As `topic restore` does, with a time or for lost copies. It does not wait, and returns
 /// the partition of the new topic that gets this one. `None` if the controllers refuse.
 pub fn begin_load(
     cluster: &Cluster,
@@ -132,12 +133,17 @@ impl History {
         let Some(source) = cluster.pick(cut.logs.keys().collect()) else {
             return;
         };
-        let name = format!("restored-{}", self.loads.len());
+        let mut name = format!("restored-{}", self.loads.len());
+        let is_replacement = cluster.draw(2) == 0;
+        if is_replacement {
+            name = replacement_name(&name);
+        }
         let begun = begin_load(cluster, source, &name, Some(cut.end_ms));
         self.loads.extend(begun.map(|place| Load {
             cut: index,
             source: source.id,
             topic: place.id,
+            is_replacement,
         }));
     }
 
@@ -171,16 +177,19 @@ impl History {
             let cut = &self.cuts[load.cut];
             let plan = image.backup.loads[&load.topic].plan.as_ref().unwrap();
             let earlier = plan.earlier.as_ref().unwrap();
-            if image.is_live_or_retained(load.source) && self.has_cut(earlier, cut) {
+            let has_source = image.is_live_or_retained(load.source);
+            let record = image.topics.get(&load.topic);
+            let name = record.and_then(|it| it.name.strip_prefix(REPLACEMENT_PREFIX));
+            if let Some(name) = name.filter(|_| has_source) {
+                work.undeleted.borrow_mut().insert(load.topic);
+                undeletion::assign_amid_kills(cluster, load.topic, name);
+                cluster.coverage.count(Effect::TopicReplaced);
+            } else if name.is_some() {
+                let cancellation = BackupChange::CancelReplacement(load.topic);
+                call(cluster, ChangeBackup(cancellation)).unwrap();
+            }
+            if has_source && self.has_cut(earlier, cut) {
                 self.check_topic(cluster, load, cut);
-                if work.habits.kinds.has(Kind::Undelete) && image.topics.contains_key(&load.source)
-                {
-                    work.undeleted
-                        .borrow_mut()
-                        .extend([load.source, load.topic]);
-                    let check = |cluster: &Cluster| self.check_topic(cluster, load, cut);
-                    undeletion::replace_for_a_while(cluster, load.source, load.topic, check);
-                }
             }
         }
     }
@@ -217,7 +226,8 @@ impl History {
             compare(place, &committed::read(cluster, place), expected);
             if let Some(offset) = cut.offsets.get(&(load.source, number)) {
                 let restored = (load.topic, number, *offset);
-                assert!(offsets.contains(&restored), "{restored:?}: {offsets:?}");
+                let has_it = offsets.contains(&restored);
+                assert_eq!(has_it, load.is_replacement, "{restored:?}: {offsets:?}");
             }
             cluster.coverage.count(Effect::PartitionRestoredToTime);
         }

@@ -62,6 +62,7 @@ mod topics;
 pub mod transactional;
 pub mod troubles;
 pub mod undeletion;
+pub mod undo;
 mod vanishing;
 pub mod workload;
 mod wrong_clock;

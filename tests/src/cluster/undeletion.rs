@@ -2,10 +2,11 @@
 //! check of its records, transactions and offsets applies across the deletion.
 
 use config_tables::deletion::RETENTION_MS;
-use control_api::calls::{DeleteTopics, RestoreTopic};
+use control_api::calls::{AssignName, DeleteTopics};
 use control_api::ids::TopicId;
 use control_api::message::ConfigResource;
-use control_api::tiering::TopicRestore;
+use control_api::readers::ReaderPolicy;
+use control_api::succession::NameAssignment;
 use dataplane::io::Io;
 use std::path::{Path, PathBuf};
 
@@ -30,14 +31,26 @@ pub fn delete(cluster: &Cluster, topic: TopicId) -> bool {
     committed::call(cluster, DeleteTopics { topics }).is_some_and(|it| it[0].is_ok())
 }
 
+pub fn assignment(
+    cluster: &Cluster,
+    topic: TopicId,
+    name: &str,
+    replaced: Option<TopicId>,
+) -> NameAssignment {
+    NameAssignment {
+        topic,
+        name: name.to_owned(),
+        token: TopicId::random(|| cluster.clients.random_u64()),
+        replaced,
+        configs: None,
+        readers: ReaderPolicy::default(),
+    }
+}
+
 pub fn try_undelete(cluster: &Cluster, topic: TopicId, new_name: &str) -> bool {
-    let restore = TopicRestore {
-        name: topic.to_string(),
-        new_name: new_name.to_owned(),
-        new_id: TopicId::random(|| cluster.clients.random_u64()),
-    };
+    let assignment = assignment(cluster, topic, new_name, None);
     // The name is not free while a broker may not know of the deletion.
-    let Some(results) = committed::call(cluster, RestoreTopic(restore)) else {
+    let Some(results) = committed::call(cluster, AssignName(assignment)) else {
         return false;
     };
     assert_eq!(results[0].as_ref().map(|it| it.id), Ok(topic));
@@ -70,33 +83,14 @@ pub(super) fn delete_for_a_while(
     work.pending_undeletion.set(None);
 }
 
-/// As `topic restore --replace` does, while brokers are killed. After `check`, it undoes that.
-pub(super) fn replace_for_a_while(
-    cluster: &mut Cluster,
-    live: TopicId,
-    loaded: TopicId,
-    check: impl FnOnce(&Cluster),
-) {
-    let name_of = |id: TopicId| cluster.control.borrow().image().topics[&id].name.clone();
-    let name = name_of(live);
-    let loading_name = name_of(loaded);
-    let topics = vec![live, loaded];
-    committed::call(cluster, DeleteTopics { topics }).unwrap();
-    undelete_amid_kills(cluster, loaded, &name);
-    check(cluster);
-    assert!(delete(cluster, loaded));
-    undelete_amid_kills(cluster, live, &name);
-    undelete_amid_kills(cluster, loaded, &loading_name);
-    cluster.coverage.count(Effect::TopicReplaced);
-}
-
-fn undelete_amid_kills(cluster: &mut Cluster, topic: TopicId, name: &str) {
+/// Gives a loaded replacement its name, while a broker is killed.
+pub(super) fn assign_amid_kills(cluster: &mut Cluster, topic: TopicId, name: &str) {
     let victim = cluster.pick(cluster.brokers().collect()).unwrap();
     cluster.pass(cluster.draw(1_000) >> cluster.draw(10));
     cluster.crash(victim, CrashKind::ProcessKilled);
     let deadline = cluster.clients.now().after_ms(WAIT_MS_MAX);
     while !try_undelete(cluster, topic, name) {
-        assert!(cluster.clients.now() < deadline, "{name} stays deleted");
+        assert!(cluster.clients.now() < deadline, "{name} stays hidden");
         start_some(cluster, 20);
         cluster.pass(50);
     }

@@ -56,6 +56,8 @@ mod tiered_restore;
 mod tiering;
 #[path = "cluster_simulated/unclean_elections.rs"]
 mod unclean_elections;
+#[path = "cluster_simulated/undo.rs"]
+mod undo;
 #[path = "cluster_simulated/unflushed.rs"]
 mod unflushed;
 

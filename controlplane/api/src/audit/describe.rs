@@ -34,7 +34,7 @@ pub fn changes<'a>(
             topics,
             validate_only: false,
         } => Box::new(topics.iter().map(Change::of_new_topic)),
-        Request::DeleteTopics { topics } => Box::new(
+        Request::DeleteTopics { topics } | Request::DeleteTopicsAs { topics, .. } => Box::new(
             (topics.iter())
                 .map(move |id| Change::new("delete_topic", name(id), format!("id={id}"))),
         ),
@@ -97,6 +97,16 @@ pub fn changes<'a>(
             let mut restorable = image.restorable_topics();
             let by_id = restorable.find(|(id, ..)| id.to_string() == restore.name);
             let name = by_id.map_or(restore.name.as_str(), |(_, name, _)| name);
+            one(Change::new("restore_topic", name, details))
+        }
+        Request::AssignName(assignment) => {
+            let mut details = format!("as={}", assignment.name);
+            details.extend(assignment.replaced.map(|id| format!(" replaced={id}")));
+            if assignment.readers.allows_new_readers && !image.security.acls.is_empty() {
+                details += " allow_new_readers=true";
+            }
+            let deleted = image.deleted_name(assignment.topic);
+            let name = deleted.unwrap_or(&assignment.name);
             one(Change::new("restore_topic", name, details))
         }
         Request::PurgeTopics(purge) => {

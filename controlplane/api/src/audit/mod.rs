@@ -8,6 +8,7 @@ mod describe;
 pub use self::describe::changes;
 use crate::message::{ControlError, Response};
 use crate::partitions::ElectionRefusal;
+use crate::retained::Deleter;
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -57,6 +58,13 @@ impl Actor {
             principal: shorten(principal, NAME_CHARACTERS_MAX).into_owned(),
             address: SocketAddr::new(address.ip().to_canonical(), address.port()),
             client_id: shorten(client_id, NAME_CHARACTERS_MAX).into_owned(),
+        }
+    }
+
+    pub fn deleter(&self) -> Deleter {
+        Deleter {
+            principal: self.principal.clone(),
+            client: format!("{} {}", self.address.ip(), self.client_id),
         }
     }
 

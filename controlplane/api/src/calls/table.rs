@@ -47,7 +47,7 @@ use crate::quorum_backup::{RestoreStep, StatePart};
 use crate::recovery::{EpochOutcome, NewEpoch, NewLogStart, PartitionRecovery};
 use crate::registration::{BrokerRegistration, RegistrationWithoutDisk};
 use crate::replica_health::{DiskGeneration, PartitionHealth, ReplicaReports, UnflushedReport};
-use crate::retained::Purge;
+use crate::retained::{Deleter, Purge};
 use crate::security::acl::{Acl, AclFilter};
 use crate::security::quota::QuotaChange;
 use crate::security::scram::UserChange;
@@ -55,6 +55,7 @@ use crate::security::{Endpoint, SecuritySummary};
 use crate::server_security::ServerSecurity;
 use crate::share::{ShareChange, ShareOutcome, ShareSummary};
 use crate::storage_health::{StorageChange, StorageHealth};
+use crate::succession::{NameAssignment, SuccessionReport};
 use crate::tiering::{ClaimRenewal, OffsetKey, OffsetPage, TierChange, TopicRestore};
 use crate::transactions::record::TransactionChange;
 use crate::transactions::{
@@ -117,6 +118,11 @@ calls! {
     19 CreateTopics { topics: Vec<NewTopic>, validate_only: bool } -> TopicResults [topics], META, Level::FIRST;
     /// Returns the deleted records.
     20 DeleteTopics { topics: Vec<TopicId> } -> TopicResults [topics], META, Level::FIRST;
+    /// As `DeleteTopics`, for a client of a broker.
+    142 DeleteTopicsAs { topics: Vec<TopicId>, by: Deleter } -> TopicResults [topics], META, Level::GUARDED_RESTORES;
+    /// Undeletes a topic, or replaces one. Returns one result.
+    143 AssignName(assignment: NameAssignment) -> TopicResults, META, Level::GUARDED_RESTORES;
+    144 ReportSuccession(report: SuccessionReport) -> (), META, Level::GUARDED_RESTORES;
     134 PurgeTopics(purge: Purge) -> (), META, Level::RETAINED_TOPICS;
     /// Stores the markers of deleted partitions. That of a live topic gets `TopicExists`.
     135 RecordMarkers(markers: Vec<(PartitionId, Marker)>) -> Results [markers], META, Level::RETAINED_TOPICS;

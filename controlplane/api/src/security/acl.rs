@@ -130,6 +130,19 @@ impl ResourcePattern {
     }
 }
 
+/// Every pattern that applies to the topic.
+pub fn topic_patterns(topic: &str) -> impl Iterator<Item = ResourcePattern> {
+    let literals = [topic, WILDCARD].map(|name| (PatternType::Literal, name));
+    let prefixes =
+        (1..=topic.len()).filter_map(|end| Some((PatternType::Prefixed, topic.get(..end)?)));
+    let patterns = literals.into_iter().chain(prefixes);
+    patterns.map(|(pattern_type, name)| ResourcePattern {
+        resource_type: ResourceType::Topic,
+        pattern_type,
+        name: name.to_owned(),
+    })
+}
+
 /// Ordered by principal first.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[rkyv(derive(PartialEq, Eq, PartialOrd, Ord))]

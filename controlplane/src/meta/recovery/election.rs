@@ -8,7 +8,7 @@ use super::state::{leadership, with_leadership};
 use crate::meta::availability::{is_available, is_live, may_lead};
 use crate::meta::integrity::FinalLog;
 use crate::meta::unpublished::Partition;
-use crate::meta::{Change, storage_health};
+use crate::meta::{Change, backup, storage_health};
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
@@ -289,19 +289,23 @@ fn record_election(
     election: Election,
     leader: BrokerId,
 ) {
-    let elections = &mut *change.elections;
-    *match election {
-        Election::InSync => &mut elections.in_sync,
-        Election::Holder => &mut elections.eligible,
-        Election::LongestLog | Election::Unclean => &mut elections.unclean,
-    } += 1;
     let cause = match (election, partition.reserve.emptied.contains(&leader)) {
-        (Election::LongestLog | Election::Unclean, true) => LossCause::DamagedLeader,
-        (Election::Unclean, false) => LossCause::UncleanElection,
+        _ if backup::may_elect_any(change, place.0) => None,
+        (Election::LongestLog | Election::Unclean, true) => Some(LossCause::DamagedLeader),
+        (Election::Unclean, false) => Some(LossCause::UncleanElection),
         (Election::LongestLog, false) if !partition.reserve.emptied.is_empty() => {
-            LossCause::DamagedHolders
+            Some(LossCause::DamagedHolders)
         }
-        _ => return,
+        _ => None,
+    };
+    let elections = &mut *change.elections;
+    *match (election, cause) {
+        (Election::InSync, _) => &mut elections.in_sync,
+        (_, None) => &mut elections.eligible,
+        (_, Some(_)) => &mut elections.unclean,
+    } += 1;
+    let Some(cause) = cause else {
+        return;
     };
     if change.integrity.losses.get(&place).is_none() {
         partition.recovery.lost_from = None;

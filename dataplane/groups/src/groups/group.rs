@@ -92,6 +92,19 @@ impl Group {
         }
     }
 
+    /// Removes these members as if their sessions had expired. Unknown ones are ignored.
+    pub fn remove_members(&mut self, now: Instant, ids: &[Name]) {
+        let leaving = Vec::from_iter(ids.iter().map(|id| Leaving {
+            member_id: id.clone(),
+            instance_id: None,
+        }));
+        match self {
+            Group::Classic(group) => drop(group.leave(now, &leaving)),
+            Group::Consumer(group) => drop(group.leave_classic(&leaving)),
+            Group::Roster(group) => group.remove_members(now, ids),
+        }
+    }
+
     /// For a request that only members send: nobody knows them where the group is empty.
     fn of_members(&mut self) -> Result<&mut ClassicGroup, ErrorCode> {
         self.classic().map_err(|_| ErrorCode::UnknownMemberId)

@@ -229,6 +229,14 @@ impl RosterGroup {
         self.store();
     }
 
+    pub fn remove_members(&mut self, now: Instant, ids: &[Name]) {
+        for id in ids.iter().filter(|id| self.sessions.contains_key(*id)) {
+            self.protocol.remove(id);
+        }
+        self.collect_changes();
+        self.pass(now);
+    }
+
     /// Renews every session, because this process could not receive heartbeats.
     pub fn forgive(&mut self, now: Instant) {
         let expires = now.after_ms(self.session_ms);

@@ -51,6 +51,9 @@ pub struct Producers {
     states: IdMap<Producer>,
     /// The end of the last filler that was copied or recovered.
     removed_end: Offset,
+    /// Producers have written to another log of this name since their batches before this offset.
+    /// Only a leader knows it.
+    pub(crate) outdated_before: Offset,
     /// Whether a producer without a state may have appended batches.
     has_forgotten: bool,
     pub(crate) transactions: Transactions,
@@ -91,6 +94,11 @@ impl Producers {
     pub(crate) fn check(&self, batch: &Sequenced) -> Result<Option<Repeated>, AppendError> {
         match self.check_known(batch) {
             Err(_) if self.skips_forgotten(batch) => Ok(None),
+            Ok(Some(_)) | Err(AppendError::OutOfOrderSequence { .. })
+                if self.is_outdated(batch.producer_id) =>
+            {
+                Ok(None)
+            }
             checked => checked,
         }
     }
@@ -172,6 +180,18 @@ impl Producers {
     pub(crate) fn is_unchecked(&self, batch: &Sequenced) -> bool {
         !self.is_current(batch.producer_id)
             && (!self.knows(batch.producer_id) || self.skips_forgotten(batch))
+            || self.outdated_before.0 > 0 && self.is_outdated(batch.producer_id)
+    }
+
+    #[cold]
+    fn is_outdated(&self, producer_id: i64) -> bool {
+        let last = self
+            .states
+            .get(&producer_id)
+            .and_then(|it| it.batches.back());
+        let marker = || Some(self.transaction_of(producer_id)?.last_marker?.1);
+        let offset = last.map(|it| it.last_offset).or_else(marker);
+        offset.is_some_and(|it| it < self.outdated_before)
     }
 
     /// Whether the producer's next sequence is certain.

@@ -104,6 +104,10 @@ impl Authorizer {
     }
 
     /// Whether its callers must allow what it denies.
+    pub fn allows_without_acls(&self) -> bool {
+        self.policy.allows_if_no_acl
+    }
+
     pub fn only_audits(&self) -> bool {
         self.only_audits
     }

@@ -121,7 +121,7 @@ impl<'a, I: Io> Writer<'a, I> {
     /// when it is deleted or comes back.
     fn has_outdated_names(&self) -> bool {
         self.shard.with_image(|image| {
-            let name = |topic| image.topics.get(topic).map(|it| &it.name);
+            let name = |topic: &TopicId| image.visible_topic(*topic).map(|it| &it.name);
             (self.topic_names.iter()).any(|(topic, known)| name(topic) != known.as_ref())
         })
     }
@@ -246,7 +246,7 @@ impl<'a, I: Io> Writer<'a, I> {
     ) -> Result<Option<Vec<u8>>, WriteError> {
         loop {
             let name = (self.shard)
-                .with_image(|image| Some(image.topics.get(&offset.topic)?.name.clone()));
+                .with_image(|image| Some(image.visible_topic(offset.topic)?.name.clone()));
             if name.is_some() || self.is_metadata_current {
                 let suffix = name
                     .as_ref()

@@ -546,7 +546,7 @@ impl<I: Io> Coordinator<I> {
 fn log_lost_copy(image: &MetadataImage, key: PartitionId) {
     tracing::error!(
         partition = monitor::partition_name(image, key),
-        "the leader has lost records; the backup keeps its earlier copy for `millrace restore-topic`"
+        "the leader has lost records; the backup keeps its earlier copy for `millrace topic restore --lost`"
     );
 }
 

@@ -138,6 +138,8 @@ pub(super) async fn plan_load<I: Io>(
         earlier: None,
         now_ms: context.io.clock().latest_ms,
     };
+    // Offsets on a copy would show as a lag of groups that never read it.
+    let takes_offsets = context.with_image(|it| it.visible_topic(topic).is_none());
     let behind = load.entries.values().filter(|it| it.as_of != load.cut);
     load.earlier = Some(EarlierTopic {
         snapshot: point.snapshot.sequence,
@@ -145,7 +147,7 @@ pub(super) async fn plan_load<I: Io>(
         behind_partitions: u32::try_from(behind.count())?,
         configs: BTreeMap::clone(&record.configs),
         ends: offsets.ends.clone(),
-        lacks_offsets: !restore_offsets(context, &earlier, offsets).await?,
+        lacks_offsets: takes_offsets && !restore_offsets(context, &earlier, offsets).await?,
     });
     Ok(load)
 }

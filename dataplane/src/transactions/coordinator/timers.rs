@@ -50,12 +50,15 @@ impl<I: Io> Coordinator<I> {
         }
     }
 
-    /// Aborts the transactions that have been open since before a topic of theirs was deleted.
+    /// Aborts the transactions that have been open since before a topic of theirs was deleted or
+    /// replaced.
     pub(super) fn time_out_undeleted(&self) {
         let image = self.metadata.image();
         let seen = self.undeletions_seen.replace(image.index);
         let undeleted = image.undeletions.iter().filter(|(_, it)| it.index > seen);
-        let undeleted = BTreeSet::from_iter(undeleted.map(|(topic, _)| *topic));
+        let mut undeleted = BTreeSet::from_iter(undeleted.map(|(topic, _)| *topic));
+        let successions = image.successions.values().filter(|it| it.index > seen);
+        undeleted.extend(successions.flat_map(|it| &it.predecessors));
         if undeleted.is_empty() {
             return;
         }

@@ -6,7 +6,7 @@
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -42,6 +42,8 @@ struct SimIoInner {
     incarnation: Incarnation,
     /// On which its tasks run; 0 is the main thread.
     thread: usize,
+    /// Where its connections come from.
+    address: IpAddr,
     buffers: Pool,
     receive_buffers: Pool,
     synced_segments: SyncedSegments,
@@ -72,6 +74,7 @@ impl SimIo {
         SimIo(Rc::new(SimIoInner {
             incarnation,
             thread: 0,
+            address: Ipv4Addr::LOCALHOST.into(),
             buffers,
             receive_buffers: pool(RECEIVE_BUFFER_BYTES, options.receive_buffers, 0),
             synced_segments: SyncedSegments::default(),
@@ -151,6 +154,14 @@ impl SimIo {
     pub fn on_thread(&self, thread: usize) -> SimIo {
         SimIo(Rc::new(SimIoInner {
             thread,
+            ..SimIoInner::clone(&self.0)
+        }))
+    }
+
+    /// The same process, whose connections come from this address.
+    pub fn with_address(&self, address: IpAddr) -> SimIo {
+        SimIo(Rc::new(SimIoInner {
+            address,
             ..SimIoInner::clone(&self.0)
         }))
     }
@@ -379,7 +390,9 @@ impl Io for SimIo {
         }
         let end = {
             let mut world = self.0.shared.world.borrow_mut();
-            let result = world.network.connect(address, self.0.incarnation);
+            let result = world
+                .network
+                .connect(self.0.address, address, self.0.incarnation);
             world.record("connect", &[u64::from(result.is_ok())]);
             result?
         };

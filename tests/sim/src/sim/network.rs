@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::task::Waker;
 
 use dataplane_base::io::Gather;
@@ -116,7 +116,12 @@ impl Network {
         }
     }
 
-    pub(super) fn connect(&mut self, to: SocketAddr, owner: Incarnation) -> io::Result<End> {
+    pub(super) fn connect(
+        &mut self,
+        from: IpAddr,
+        to: SocketAddr,
+        owner: Incarnation,
+    ) -> io::Result<End> {
         let number = self.next_connection;
         let backlog = self
             .listeners
@@ -125,7 +130,7 @@ impl Network {
             .ok_or(ErrorKind::ConnectionRefused)?;
         self.next_connection += 1;
         self.next_port = self.next_port.wrapping_add(1);
-        let from = SocketAddr::from(([127, 0, 0, 1], 32_768 | self.next_port));
+        let from = SocketAddr::new(from, 32_768 | self.next_port);
         let accepted = End {
             connection: number,
             side: 1,

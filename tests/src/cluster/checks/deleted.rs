@@ -13,13 +13,19 @@ pub struct Deleted(BTreeSet<TopicId>);
 impl Deleted {
     /// Sees a command that was applied, its answer, and the state after it.
     pub fn saw(&mut self, command: &MetaCommand, response: &Response, state: &MetaState) {
-        if let MetaCommand::DeleteTopics(_) | MetaCommand::DeleteAndRetainTopics { .. } = command
+        if let MetaCommand::DeleteTopics(_)
+        | MetaCommand::DeleteAndRetainTopics { .. }
+        | MetaCommand::DeleteUnprotectedTopics { .. } = command
             && let Response::Topics(answers) = response
         {
             self.0
                 .extend(answers.iter().flatten().map(|topic| topic.id));
         }
-        if let (MetaCommand::RestoreTopic(_), Response::Topics(answers)) = (command, response) {
+        if let (
+            MetaCommand::RestoreTopic(_) | MetaCommand::AssignName { .. },
+            Response::Topics(answers),
+        ) = (command, response)
+        {
             for topic in answers.iter().flatten() {
                 self.0.remove(&topic.id);
             }

@@ -7,6 +7,7 @@
 
 use super::assignors::Topics;
 use crate::security::authorizer::TopicViewer;
+use control_api::backup::is_hidden;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use std::collections::BTreeMap;
@@ -175,7 +176,7 @@ impl Entry {
             );
             let is_visible = |name: &str| viewer.is_none_or(|it| it.may_describe(acls, name));
             let known = std::mem::take(&mut self.matches);
-            for topic in image.topics.values() {
+            for topic in image.topics.values().filter(|it| !is_hidden(&it.name)) {
                 let matches = match known.get(&topic.id) {
                     Some(matches) => *matches,
                     None if *steps_left == 0 => {

@@ -26,6 +26,11 @@ pub struct ProducerTable<'a, I: Io> {
 }
 
 impl<I: Io> ProducerTable<'_, I> {
+    /// A producer without a batch from this offset on may continue with any sequence.
+    pub fn ignore_sequences_before(&self, offset: Offset) {
+        self.producers.borrow_mut().outdated_before = offset;
+    }
+
     pub fn knows_producer(&self, id: i64) -> bool {
         self.producers.borrow().knows(id)
     }

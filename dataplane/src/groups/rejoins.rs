@@ -1,0 +1,118 @@
+//! Removes the members of groups that have positions in a log which has lost its name. They join
+//! again, and then continue at the offsets of the new log. See [`control_api::succession`].
+//!
+//! A member gets an assignment only after it is stored. So the stored members are all that can have
+//! positions, and once they are gone there, no coordinator accepts their commits.
+
+use super::claims::load_pages;
+use super::coordinator::Coordinator;
+use crate::io::Io;
+use crate::messages::group::Name;
+use crate::shard::Shard;
+use control_api::calls::ReportSuccession;
+use control_api::groups::StoredMembers;
+use control_api::ids::TopicId;
+use control_api::image::MetadataImage;
+use control_api::message::ControlError;
+use control_api::succession::{Succession, SuccessionReport};
+use kafka_client::groups::has_old_positions;
+use process_support::printable::Printable;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+const POLL_MS: u64 = 25;
+const METADATA_WAIT_MS: u64 = 1_000;
+
+/// Runs for as long as the shard does.
+pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>, coordinator: Rc<Coordinator<I>>) {
+    loop {
+        let seen = shard.metadata.changed.generation();
+        let image = shard.image();
+        let mut is_waiting = false;
+        // Until the old logs are closed, a member that joins again could still read them.
+        let due = image.pending_successions();
+        for (topic, succession) in due.filter(|(_, it)| it.unknown_ends.is_empty()) {
+            // A coordinator shard may still be loading, or come to this one.
+            is_waiting = true;
+            // Any shard may serve the member's request for its offsets.
+            if shard.have_all_reached(succession.index) {
+                let removing = remove_members(&shard, &coordinator, &image, topic, succession);
+                if let Err(error) = Box::pin(removing).await {
+                    tracing::debug!(%error, "cannot make the groups of a restored topic rejoin yet");
+                }
+            }
+        }
+        drop(image);
+        if is_waiting {
+            (shard.io.sleep_until(shard.io.now().after_ms(POLL_MS))).await;
+        } else {
+            shard.metadata.changed.changed_since(seen).await;
+        }
+    }
+}
+
+async fn remove_members<I: Io>(
+    shard: &Shard<I>,
+    coordinator: &Rc<Coordinator<I>>,
+    image: &MetadataImage,
+    topic: TopicId,
+    succession: &Succession,
+) -> Result<(), ControlError> {
+    let mut shards = Vec::from_iter(succession.coordinator_shards.iter().copied());
+    shards.retain(|it| coordinator.has_loaded(*it));
+    if shards.is_empty() {
+        return Ok(());
+    }
+    let live = image.topics.get(&topic).map(|it| it.name.as_str());
+    let name = live
+        .or_else(|| image.deleted_name(topic))
+        .unwrap_or_default();
+    let mut groups = load_pages(&shard.peers, &shards).await?;
+    groups.retain(|it| has_old_positions(&it.members, image, name, succession));
+    let old = BTreeMap::from_iter(groups.iter().map(|it| (it.name.clone(), ids(&it.members))));
+    for group in old.keys() {
+        let group = Printable(group);
+        tracing::info!(%group, topic = name, "the group rejoins, because its topic was restored");
+    }
+    while !groups.is_empty() {
+        for group in groups {
+            let members = Vec::from_iter(old[&group.name].iter().map(|it| Name::from(&**it)));
+            (coordinator.remove_members(group, &members)).map_err(|_| ControlError::Unavailable)?;
+        }
+        (shard.io.sleep_until(shard.io.now().after_ms(POLL_MS))).await;
+        groups = load_pages(&shard.peers, &shards).await?;
+        groups.retain(|it| {
+            old.get(&it.name)
+                .is_some_and(|old| !old.is_disjoint(&ids(&it.members)))
+        });
+    }
+    let report = SuccessionReport {
+        topic,
+        index: succession.index,
+        broker: shard.broker,
+        ends: Vec::new(),
+        coordinator_shards: shards.clone(),
+    };
+    shard
+        .peers
+        .call_controller(ReportSuccession(report))
+        .await?;
+    let is_applied = |now: &MetadataImage| {
+        let known = now.successions.get(&topic);
+        known.is_none_or(|it| !it.coordinator_shards.contains(&shards[0]))
+    };
+    (shard.metadata.wait_for_image(METADATA_WAIT_MS, is_applied)).await;
+    Ok(())
+}
+
+fn ids(members: &StoredMembers) -> BTreeSet<String> {
+    match members {
+        StoredMembers::Classic(group) => group.members.iter().map(|it| it.id.clone()).collect(),
+        StoredMembers::Consumer(group) => group.members.iter().map(|it| it.id.clone()).collect(),
+        StoredMembers::Roster(group) => group
+            .members
+            .iter()
+            .map(|it| it.info().id.clone())
+            .collect(),
+    }
+}

@@ -1,0 +1,190 @@
+//! Does to the name what the commands `topic delete`, `undelete` and `restore` do.
+
+use std::rc::Rc;
+
+use control_api::backup::{BackupChange, RestoredOffsets, replacement_name};
+use control_api::calls::{
+    AssignName, ChangeBackup, CreateTopics, FetchOffsets, PurgeTopics, RestoreOffsets,
+};
+use control_api::ids::TopicId;
+use control_api::message::{NewTopic, OffsetSelection};
+use control_api::retained::Purge;
+use dataplane::io::Io;
+
+use super::member::GROUP;
+use super::model::{Model, place};
+use super::{BACKUP_INTERVAL_MS, BROKERS, NAME, PARTITIONS, disturb, persist};
+use crate::cluster::committed::call;
+use crate::cluster::coverage::Effect;
+use crate::cluster::{Cluster, history, undeletion};
+
+pub(super) struct Operator {
+    model: Rc<Model>,
+    /// The topic that has the name between two steps.
+    live: TopicId,
+    /// When it got the name.
+    since_ms: i64,
+    /// The topic that it has replaced.
+    replaced: Option<TopicId>,
+}
+
+impl Operator {
+    pub(super) fn new(cluster: &mut Cluster, model: &Rc<Model>) -> Operator {
+        Operator {
+            model: model.clone(),
+            live: create(cluster, model),
+            since_ms: cluster.clients.wall_clock_ms(),
+            replaced: None,
+        }
+    }
+
+    pub(super) fn step(&mut self, cluster: &mut Cluster) {
+        // A running group without offsets makes a replacement fail.
+        persist(cluster, "the group's first commit", |cluster| {
+            let group = GROUP.to_owned();
+            let which = OffsetSelection::All;
+            let offsets = call(cluster, FetchOffsets { group, which })?;
+            offsets.iter().any(|it| it.topic == self.live).then_some(())
+        });
+        (0..cluster.draw(8)).for_each(|_| disturb(cluster, 3_000));
+        match cluster.draw(10) {
+            0 => self.undelete(cluster),
+            1..=3 => self.undelete_over_a_new_topic(cluster),
+            4..=6 => self.restore(cluster),
+            7 => self.undo_replacement(cluster),
+            8 => self.restore_controllers(cluster),
+            _ => self.purge(cluster),
+        }
+    }
+
+    fn undelete(&mut self, cluster: &mut Cluster) {
+        delete(cluster, self.live);
+        disturb(cluster, 2_000);
+        let weaker = undeletion::assignment(cluster, self.live, "copy", None);
+        let results = call(cluster, AssignName(weaker)).unwrap_or_default();
+        assert!(
+            results.iter().all(Result::is_err),
+            "the records have got weaker ACLs"
+        );
+        self.assign(cluster, self.live, None);
+        cluster.coverage.count(Effect::TopicUndeleted);
+    }
+
+    /// A producer has created the topic again, and may have written more than the old one had.
+    fn undelete_over_a_new_topic(&mut self, cluster: &mut Cluster) {
+        delete(cluster, self.live);
+        let interim = create(cluster, &self.model);
+        (0..cluster.draw(12)).for_each(|_| disturb(cluster, 6_000));
+        let is_deleted = cluster.draw(2) == 0;
+        if is_deleted {
+            delete(cluster, interim);
+            // Its brokers may restart, and then have to open its logs for their ends.
+            (0..cluster.draw(12)).for_each(|_| disturb(cluster, 2_000));
+        }
+        self.assign(cluster, self.live, (!is_deleted).then_some(interim));
+        cluster.coverage.count(Effect::TopicUndeletedOverAnother);
+    }
+
+    fn restore(&mut self, cluster: &mut Cluster) {
+        let earliest_ms = self.since_ms + 2 * BACKUP_INTERVAL_MS as i64;
+        let end_ms = persist(cluster, "the wait for a history", |cluster| {
+            let summary = cluster.control.borrow().image().backup.summary.clone();
+            Some(summary?.history?.end_ms).filter(|it| *it > earliest_ms)
+        });
+        let at_ms = earliest_ms + cluster.draw((end_ms - earliest_ms) as u64) as i64;
+        let source = place(self.live, 0);
+        let name = replacement_name(NAME);
+        let begin = |it: &Cluster| history::begin_load(it, &source, &name, Some(at_ms));
+        let loaded = persist(cluster, "the start of a load", begin).id;
+        let plan = persist(cluster, "a load", |cluster| {
+            let load = cluster.control.borrow().image().backup.loads[&loaded].clone();
+            load.plan.filter(|_| load.is_finished)
+        });
+        let earlier = plan.earlier.expect("the load should have a time");
+        if earlier.partitions == 0 || earlier.behind_partitions > 0 {
+            let cancellation = || ChangeBackup(BackupChange::CancelReplacement(loaded));
+            return persist(cluster, "a cancellation", |it| call(it, cancellation()));
+        }
+        let offsets = RestoredOffsets {
+            source: self.live,
+            topic: loaded,
+            ends: earlier.ends,
+            earlier: None,
+            now_ms: cluster.clients.wall_clock_ms(),
+        };
+        persist(cluster, "a copy of offsets", |it| {
+            call(it, RestoreOffsets(offsets.clone()))
+        });
+        disturb(cluster, 2_000);
+        let live = self.live;
+        self.assign(cluster, loaded, Some(live));
+        self.replaced = Some(live);
+        cluster.coverage.count(Effect::TopicReplaced);
+    }
+
+    fn undo_replacement(&mut self, cluster: &mut Cluster) {
+        if let Some(replaced) = self.replaced {
+            let live = self.live;
+            self.assign(cluster, replaced, Some(live));
+            self.replaced = Some(live);
+        }
+    }
+
+    fn restore_controllers(&mut self, _cluster: &mut Cluster) {}
+
+    /// Erases every log that the name has had, and creates it again.
+    fn purge(&mut self, cluster: &mut Cluster) {
+        delete(cluster, self.live);
+        let retained = cluster.control.borrow().image().retained_topics.clone();
+        let purge = Purge {
+            topics: retained.keys().copied().collect(),
+            index_max: u64::MAX,
+            includes_tiers: true,
+        };
+        persist(cluster, "a purge", |it| {
+            call(it, PurgeTopics(purge.clone()))
+        });
+        // No request with a record or an offset of the old life is under way after this.
+        cluster.pass(4_000);
+        self.model.begin_life();
+        *self = Operator::new(cluster, &self.model);
+    }
+
+    fn assign(&mut self, cluster: &mut Cluster, topic: TopicId, replaced: Option<TopicId>) {
+        let assignment = undeletion::assignment(cluster, topic, NAME, replaced);
+        persist(cluster, "an assignment", |cluster| {
+            call(cluster, AssignName(assignment.clone()))?.pop()?.ok()
+        });
+        self.model.note_assignment();
+        self.live = topic;
+        self.since_ms = cluster.clients.wall_clock_ms();
+        // The next step often begins before this one's succession has ended.
+        disturb(cluster, 200);
+    }
+}
+
+fn create(cluster: &mut Cluster, model: &Model) -> TopicId {
+    let topic = NewTopic {
+        name: NAME.to_owned(),
+        id: TopicId::random(|| cluster.clients.random_u64()),
+        partitions: PARTITIONS,
+        replication_factor: BROKERS as i16,
+        assignment: Vec::new(),
+        configs: Default::default(),
+    };
+    persist(cluster, "a creation", |cluster| {
+        let request = CreateTopics {
+            topics: vec![topic.clone()],
+            validate_only: false,
+        };
+        call(cluster, request)?.pop()?.ok()
+    });
+    model.note_creation();
+    topic.id
+}
+
+fn delete(cluster: &mut Cluster, topic: TopicId) {
+    persist(cluster, "a deletion", |it| {
+        undeletion::delete(it, topic).then_some(())
+    });
+}
