@@ -342,7 +342,11 @@ pub fn has_old_positions(
         }
         // A share group has no topology, and its members have no positions.
         StoredMembers::Roster(roster) => {
-            let mut inputs = roster.topology.iter().flat_map(|it| &it.subtopologies).flat_map(|it| it.inputs());
+            let mut inputs = roster
+                .topology
+                .iter()
+                .flat_map(|it| &it.subtopologies)
+                .flat_map(|it| it.inputs());
             !roster.members.is_empty() && inputs.any(|topic| topic == name)
         }
     }

@@ -26,6 +26,7 @@ pub mod overrides;
 pub mod permissions;
 mod private_resources;
 mod properties;
+pub mod purges;
 mod quotas;
 pub mod records;
 pub mod request;

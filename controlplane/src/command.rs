@@ -325,6 +325,7 @@ impl Command for MetaCommand {
             MetaCommand::ChangeBackup(BackupChange::CancelReplacement(_)) => {
                 Level::GUARDED_RESTORES
             }
+            MetaCommand::ChangeBackup(BackupChange::FinishPurges(_)) => Level::GUARDED_RESTORES,
             MetaCommand::ChangeBackup(_) => Level::SAFE_DEFAULTS,
             MetaCommand::ChangeMirror { .. } | MetaCommand::AddMirroredTopics { .. } => {
                 Level::MIRRORS

@@ -28,6 +28,7 @@ use values::{
 
 mod backup;
 mod balancing;
+mod erased;
 mod files;
 mod level_11;
 mod log_start;
@@ -163,6 +164,7 @@ fn every_version_of_everything_is_still_read() {
         .chain([backup::event(), restores::event()])
         .chain(retained::events())
         .chain(succession::events())
+        .chain([erased::event()])
         .chain(mirror::events());
     check("event", all_events.collect(), &mut known);
     // They have events and images in them, whose own forms have changed since.
@@ -247,6 +249,7 @@ fn every_version_of_everything_is_still_read() {
         .map(str::to_owned),
     );
     known.extend([restored::IMAGE, restored::MOVE].map(str::to_owned));
+    known.insert(erased::IMAGE.to_owned());
     known.insert(replica_health::DISK_FULL.to_owned());
     known.insert(level_11::mirrored_topic::IMAGE.to_owned());
     known.insert(level_11::alteration::COMMAND.to_owned());

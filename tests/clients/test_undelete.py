@@ -243,14 +243,16 @@ def test_purging_erases_a_deleted_topic_also_on_a_broker_that_was_down(cluster, 
     wait_until(lambda: len(files(cluster, topic)) == 3 and not open_files(cluster, topic), "the files to be closed")
     cluster.kill("broker", 1)
     wait_until(lambda: run("topic", "list", "--deleted").returncode == 0, "the broker to be fenced")
-    assert result("topic", "delete", "--purge", "--yes", topic) == [{"topic": topic, "status": "purged"}]
+    erasing = [{"topic": topic, "status": "erasing", "remains": "on broker 1, until it runs again"}]
+    assert result("topic", "delete", "--purge", "--yes", topic) == erasing
     assert [path.split("/")[0] for path in files(cluster, topic)] == ["broker-1"]
     assert "it was not deleted" in error("topic", "undelete", topic)
-    assert "not among the deleted topics" in error("topic", "delete", "--purge", "--yes", topic)
+    assert "not among the deleted topics" in error("topic", "delete", "--purge", "--yes", f"no-{topic}")
     if has_old_image:
         image.write_bytes(old_image)
     cluster.start("broker", 1)
-    wait_until(lambda: not files(cluster, topic), "the files to go")
+    assert result("topic", "delete", "--purge", "--yes", "--wait", topic) == [{"topic": topic, "status": "purged"}]
+    assert files(cluster, topic) == []
 
 
 def test_a_topic_is_erased_when_its_retention_ends(cluster, topic):

@@ -7,6 +7,7 @@ use crate::confirm::Confirmation;
 use crate::output;
 use anyhow::Context;
 use chrono::{DateTime, SecondsFormat, Utc};
+use control_api::backup::HistoryGap;
 use control_api::client::ControlClient;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
@@ -181,6 +182,9 @@ pub(super) async fn run(
 }
 
 fn with_range(error: anyhow::Error) -> anyhow::Error {
+    if let Some(gap) = error.downcast_ref::<HistoryGap>() {
+        return anyhow::anyhow!(operator::describe_gap(*gap));
+    }
     match error.downcast_ref::<BeforeHistory>() {
         Some(range) => anyhow::anyhow!(
             "{error}, which reaches from {} to {}",

@@ -60,9 +60,12 @@ pub(super) struct Delete {
     /// The topics to delete
     #[arg(required = true, value_name = "TOPIC")]
     topics: Vec<String>,
-    /// Erase the records at once. If no topic has the name, erase the deleted ones with that name or id
+    /// Erase the records on all brokers and in the object store. If no topic has the name, erase the deleted ones with that name or id
     #[arg(long)]
     purge: bool,
+    /// Wait until no record remains, also on stopped brokers and in the object store
+    #[arg(long, requires = "purge")]
+    wait: bool,
     #[command(flatten)]
     confirmation: Confirmation,
 }
@@ -186,19 +189,16 @@ pub(super) async fn delete(
         let effect =
             effect.unwrap_or_else(|| format!("erases the deleted {}", name_all("topic", &names)));
         (options.confirmation).ask(cluster, &format!("{effect}, for good"))?;
-    } else if let Some(effect) = effect {
+        return super::purge::run(client, topics, options.wait, format).await;
+    }
+    if let Some(effect) = effect {
         options.confirmation.ask_on_terminal(cluster, &effect)?;
     }
     let mut table = Table::new(&["topic", "status"]);
     let mut failures = Vec::new();
     for name in topics {
-        let status = if options.purge {
-            super::purge::purge(client, name).await.map(|()| "purged")
-        } else {
-            client.delete_topic(name).await.map(|()| "deleted")
-        };
-        match status {
-            Ok(status) => table.row([json!(name), json!(status)]),
+        match client.delete_topic(name).await {
+            Ok(()) => table.row([json!(name), json!("deleted")]),
             Err(error) => failures.push(error.context(format!("cannot delete topic {name}"))),
         }
     }

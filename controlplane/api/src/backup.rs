@@ -219,6 +219,8 @@ pub enum BackupChange {
         partitions: u32,
     },
     CompleteRestore(TopicId),
+    /// The store has no records of these purged topics any more (feature level 13).
+    FinishPurges(Vec<TopicId>),
     /// From feature level 13 on. It fails once the replacement has got its name.
     CancelReplacement(TopicId),
 }

@@ -99,6 +99,7 @@ impl MetadataImage {
             sum(self.deletions.keys().map(|id| self.deletion_entry(*id))),
             sum(self.successions.keys().map(|id| self.succession_entry(*id))),
             sum(self.undeletions.keys().map(|id| self.undeletion_entry(*id))),
+            sum(self.erased_topics.keys().map(|id| self.erased_entry(*id))),
             sum(self.mirrors.by_name.keys().map(|it| self.mirror_entry(it))),
             sum(self
                 .mirrors
@@ -184,6 +185,7 @@ impl MetadataImage {
             MetadataEvent::DeletionChanged { topic, .. } => self.deletion_entry(*topic),
             MetadataEvent::SuccessionChanged { topic, .. } => self.succession_entry(*topic),
             MetadataEvent::UndeletionChanged { topic, .. } => self.undeletion_entry(*topic),
+            MetadataEvent::ErasedTopicChanged { topic, .. } => self.erased_entry(*topic),
             MetadataEvent::MirrorChanged { name, .. } => self.mirror_entry(name),
             MetadataEvent::MirroredTopicChanged { topic, .. } => self.mirrored_entry(*topic),
         }
@@ -223,6 +225,11 @@ impl MetadataImage {
     fn undeletion_entry(&self, id: TopicId) -> u64 {
         let record = self.undeletions.get(&id).map(|it| (id, it.clone()));
         archived_entry("undeletion", &record)
+    }
+
+    fn erased_entry(&self, id: TopicId) -> u64 {
+        let record = self.erased_topics.get(&id).map(|it| (id, it.clone()));
+        archived_entry("erased topic", &record)
     }
 
     fn security_entries(&self) -> u64 {

@@ -6,6 +6,7 @@
 use crate::backup::{BackupImage, is_hidden};
 use crate::codec::{CodecError, check_level};
 use crate::compat::mirrored_topic::TopicChangedV1;
+use crate::erased::ErasedTopic;
 use crate::ids::{
     BrokerEpoch, BrokerId, Incarnation, LeaderEpoch, PartitionEpoch, Position, TopicId,
 };
@@ -75,6 +76,8 @@ pub struct MetadataImage {
     pub deleted_topics: Map<TopicId, DeletedTopic>,
     /// Empty below [`Level::MIRRORS`].
     pub mirrors: MirrorImage,
+    /// Empty below [`Level::GUARDED_RESTORES`].
+    pub erased_topics: Map<TopicId, ErasedTopic>,
     /// Empty below [`Level::SAFE_DEFAULTS`].
     pub backup: BackupImage,
     /// Empty below [`Level::RETAINED_TOPICS`].
@@ -213,6 +216,11 @@ pub enum MetadataEvent {
         topic: TopicId,
         record: Option<DeletedTopic>,
     },
+    /// `None`: newer ones have taken its place.
+    ErasedTopicChanged {
+        topic: TopicId,
+        record: Option<ErasedTopic>,
+    },
     /// `None`: it was deleted.
     MirrorChanged {
         name: String,
@@ -272,6 +280,7 @@ crate::formats! {
         105 ReplicaStateChanged { topic: TopicId, partition: u32, state: ReplicaState },
         106 StoreClaimsChanged(StoreClaims),
         107 DeletedTopicChanged { topic: TopicId, record: Option<DeletedTopic> },
+        117 ErasedTopicChanged { topic: TopicId, record: Option<ErasedTopic> },
         108 MirrorChanged { name: String, record: Option<Mirror> },
         109 MirroredTopicChanged { topic: TopicId, record: Option<MirroredTopic> }
             was [1 below 12: TopicChangedV1],
@@ -452,6 +461,10 @@ impl MetadataImage {
             MetadataEvent::UndeletionChanged { topic, record } => match record {
                 Some(record) => self.undeletions.insert(*topic, record.clone()),
                 None => drop(self.undeletions.remove(topic)),
+            },
+            MetadataEvent::ErasedTopicChanged { topic, record } => match record {
+                Some(record) => self.erased_topics.insert(*topic, record.clone()),
+                None => drop(self.erased_topics.remove(topic)),
             },
             MetadataEvent::MirrorChanged { name, record } => match record {
                 Some(record) => self.mirrors.by_name.insert(name.clone(), record.clone()),

@@ -13,6 +13,7 @@ pub mod codec;
 pub mod compat;
 pub mod cordon;
 mod digest;
+pub mod erased;
 pub mod failures;
 pub mod frame;
 pub mod groups;

@@ -29,6 +29,7 @@ const ENDPOINTS: SectionId = SectionId::new(12, 1);
 const REPLICA_STATES: SectionId = SectionId::new(13, 1);
 const STORE_CLAIMS: SectionId = SectionId::new(14, 1);
 const DELETED_TOPICS: SectionId = SectionId::new(15, 1);
+const ERASED_TOPICS: SectionId = SectionId::new(26, 1);
 const MIRRORS: SectionId = SectionId::new(16, 1);
 const MIRRORED_TOPICS_V1: SectionId = SectionId::new(17, 1);
 const MIRRORED_TOPICS: SectionId = SectionId::new(17, 2);
@@ -68,6 +69,7 @@ impl Sectioned for MetadataImage {
         sections.put(REPLICA_STATES, &self.replica_states);
         sections.put(STORE_CLAIMS, &self.store_claims);
         sections.put(DELETED_TOPICS, &self.deleted_topics);
+        sections.put(ERASED_TOPICS, &self.erased_topics);
         sections.put(MIRRORS, &self.mirrors.by_name);
         if self.feature_level < Level::SAFE_DEFAULTS {
             let old = mirrored_topic::downgrade_all(&self.mirrors.topics);
@@ -122,6 +124,7 @@ impl Sectioned for MetadataImage {
             replica_states: sections.take(REPLICA_STATES)?,
             store_claims: sections.take(STORE_CLAIMS)?,
             deleted_topics: sections.take(DELETED_TOPICS)?,
+            erased_topics: sections.take(ERASED_TOPICS)?,
             mirrors: MirrorImage {
                 by_name: sections.take(MIRRORS)?,
                 topics: mirrored_topics,

@@ -450,6 +450,7 @@ pub(super) fn image() -> MetadataImage {
         retained_topics: Default::default(),
         deletions: Default::default(),
         successions: Default::default(),
+        erased_topics: Default::default(),
         undeletions: Default::default(),
         index: 77,
         term: 3,

@@ -52,6 +52,7 @@ impl<B: Backend> Handler<Status> for Handlers<B> {
                     let pending = state.image().pending_successions();
                     pending.map(|(id, it)| (id, it.clone())).collect()
                 }),
+                erased_topics: Map::default(),
                 mirrors: Default::default(),
                 ..backend.meta(|state| state.image().clone())
             },

@@ -62,6 +62,7 @@ pub(super) fn apply(change: &mut Change, wanted: &BackupChange) -> Result<(), Co
                 load.loaded_partitions = *partitions;
             }
         }
+        BackupChange::FinishPurges(topics) => super::erased::finish_purges(change, topics),
         BackupChange::FinishRestore { sequence } => finish_restore(change, *sequence),
         BackupChange::RecordLoss {
             broker,

@@ -13,6 +13,7 @@ mod coordinators;
 mod deleted_topics;
 mod election;
 mod elections;
+mod erased;
 mod eviction;
 mod handover;
 mod in_sync;
@@ -309,10 +310,7 @@ impl MetaState {
                 succession::advance(&mut change, report);
                 done(Ok(()))
             }
-            MetaCommand::PurgeTopics(purge) => {
-                retained::purge(&mut change, purge);
-                done(Ok(()))
-            }
+            MetaCommand::PurgeTopics(purge) => done(erased::purge(&mut change, purge)),
             MetaCommand::RecordMarkers(markers) => {
                 Response::Done(retained::record_markers(&mut change, markers))
             }
@@ -476,6 +474,7 @@ impl MetaState {
             }
         };
         short_topics::review(&mut change);
+        erased::finish_command(&mut change);
         let events = change.events;
         (response, events)
     }
@@ -491,6 +490,7 @@ impl MetaState {
             unpublished: &mut self.unpublished,
             integrity: &mut self.integrity,
             security_bytes: &mut self.security_bytes,
+            departures: Vec::new(),
             events: Vec::new(),
         }
     }
@@ -517,11 +517,15 @@ struct Change<'a> {
     unpublished: &'a mut Unpublished,
     integrity: &'a mut Integrity,
     security_bytes: &'a mut SecurityBytes,
+    /// The topics that have left one of the image's lists, with their names.
+    departures: Vec<(TopicId, String)>,
     events: Vec<MetadataEvent>,
 }
 
 impl Change<'_> {
     fn push(&mut self, event: MetadataEvent) {
+        self.departures
+            .extend(erased::departure(self.image, &event));
         let before = self.partitions_touched_by(&event);
         let growth = self.image.apply(self.at, std::slice::from_ref(&event));
         let after = self.partitions_touched_by(&event);
@@ -611,6 +615,7 @@ impl Change<'_> {
             | MetadataEvent::SuccessionChanged { .. }
             | MetadataEvent::UndeletionChanged { .. }
             | MetadataEvent::ManualTopicSet { .. }
+            | MetadataEvent::ErasedTopicChanged { .. }
             | MetadataEvent::MirrorChanged { .. }
             | MetadataEvent::MirroredTopicChanged { .. }
             | MetadataEvent::GroupConfigsChanged { .. } => return 0,

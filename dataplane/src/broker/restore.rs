@@ -8,6 +8,7 @@ use anyhow::{Context, bail, ensure};
 use config_tables::backup::RESTORE_SEQUENCE;
 use control_api::ids::TopicId;
 use control_api::image::{MetadataEvent, MetadataImage};
+use control_api::level::Level;
 use control_api::offsets_export::ExportPage;
 use control_api::secret::Secret;
 use control_api::share::PartitionId;
@@ -496,6 +497,15 @@ fn drop_erased(image: &mut MetadataImage, newest: &MetadataImage) -> Vec<String>
         ]);
     }
     image.apply(image.position(), &events);
+    // A purge that is pending continues in the restored cluster.
+    for (topic, erased) in newest.erased_topics.iter() {
+        let is_back = image.is_live_or_retained(*topic) || image.deleted_topics.contains_key(topic);
+        if image.feature_level >= Level::GUARDED_RESTORES && !is_back {
+            let mut erased = erased.clone();
+            erased.index = erased.index.min(image.index);
+            image.erased_topics.insert(*topic, erased);
+        }
+    }
     names
 }
 

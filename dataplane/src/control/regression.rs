@@ -70,6 +70,7 @@ pub(super) fn check_event(ours: &MetadataImage, event: &MetadataEvent) -> Checke
         | MetadataEvent::SuccessionChanged { .. }
         | MetadataEvent::UndeletionChanged { .. }
         | MetadataEvent::ManualTopicSet { .. }
+        | MetadataEvent::ErasedTopicChanged { .. }
         | MetadataEvent::MirrorChanged { .. }
         | MetadataEvent::MirroredTopicChanged { .. }
         | MetadataEvent::GroupConfigsChanged { .. } => Ok(()),

@@ -123,7 +123,9 @@ pub(super) async fn alter<I: Io>(
     let id = parse_id(wanted.resource_name)?;
     let image = services.image();
     let deleted = image.restorable_topics().find(|it| it.0 == id);
-    let (_, name, _) = deleted.ok_or_else(Refusal::unknown_topic)?;
+    let erased = image.erased_topics.get(&id).map(|it| it.name.as_str());
+    let name = deleted.map(|(_, name, _)| name).or(erased);
+    let name = name.ok_or_else(Refusal::unknown_topic)?;
     check_permission(
         &context.access,
         Operation::Delete,

@@ -25,6 +25,7 @@ use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use kafka_client::connections::RESOURCE_TYPE as CONNECTIONS;
 use kafka_client::deleted_topics::RESOURCE_TYPE as DELETED_TOPIC;
 use kafka_client::permissions::RESOURCE_TYPE as PERMISSIONS;
+use kafka_client::purges::RESOURCE_TYPE as PURGE;
 use kafka_client::usage::RESOURCE_TYPE as USAGE;
 use std::collections::{BTreeMap, HashSet};
 use wire::messages::describe_configs::{
@@ -64,6 +65,10 @@ pub(crate) async fn handle<I: Io>(
         let files = (&*shard.placement.retained, shard.data.as_path());
         let topics = deleted_topics::describe(&shard.services, files, &context.access, id).await;
         return private_resources::respond(context, (DELETED_TOPIC, id), topics, answer).await;
+    }
+    if let Some(topic) = private_resources::name(request, PURGE) {
+        let states = super::purges::describe(&shard.services, &shard.data, &context.access, topic);
+        return private_resources::respond(context, (PURGE, topic), states.await, answer).await;
     }
     let is_broker = |it: DescribeConfigsResource<'_>| {
         it.resource_type == config_resources::BROKER && !it.resource_name.is_empty()

@@ -14,7 +14,11 @@ use futures::future::join_all;
 use crate::io::Instant;
 use crate::messages::backup::{BackupRequest, BackupResponse};
 use crate::partition::placement::routes::PartitionKey;
+use crate::settings::ShardSettings;
 use crate::task::event::Event;
+
+/// Time for the uploads that were in flight at a purge to arrive.
+pub(crate) const PURGE_DELAY_MS_MIN: u64 = 10_000;
 
 /// A request for one shard. Each caller waits for its reply, which bounds the queues.
 pub(crate) struct Envelope {
@@ -63,6 +67,11 @@ pub(crate) struct RestoreLoads {
 
 pub(crate) fn backup_config(image: &MetadataImage) -> BackupConfig {
     BackupConfig::resolve(image.broker_configs.get(&None))
+}
+
+/// From the first snapshot with a purge until the topic's objects are erased.
+pub(crate) fn purge_delay_ms(settings: &ShardSettings) -> u64 {
+    settings.tiered_delete_delay.max(PURGE_DELAY_MS_MIN)
 }
 
 /// Whether new cuts become points of the backup's history.

@@ -472,7 +472,7 @@ pub(super) async fn review_directories<I: Io>(shard: Rc<Shard<I>>) {
         let topic = found.key.topic;
         let is_retained = shard.with_image(|image| {
             let was_deleted = deleted_before.contains(&topic) && !image.topics.contains_key(&topic);
-            was_deleted || image.retained_topics.contains_key(&topic)
+            was_deleted || image.is_deleted(topic)
         });
         let fate = if is_retained {
             Fate::Retain

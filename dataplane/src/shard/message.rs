@@ -133,6 +133,7 @@ impl Changed {
             | MetadataEvent::SuccessionChanged { .. }
             | MetadataEvent::UndeletionChanged { .. }
             | MetadataEvent::ManualTopicSet { .. }
+            | MetadataEvent::ErasedTopicChanged { .. }
             | MetadataEvent::MirrorChanged { .. }
             | MetadataEvent::GroupConfigsChanged { .. } => return,
         };

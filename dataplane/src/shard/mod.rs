@@ -32,6 +32,7 @@ pub(crate) mod owner_reports;
 mod partition_tasks;
 pub mod peers;
 pub mod placement;
+pub(crate) mod purge;
 pub mod question;
 pub mod ready;
 pub mod reconcile;
@@ -152,6 +153,7 @@ pub struct Shard<I: Io> {
     /// The replicas of undeleted topics that are yet to be opened.
     undeleted: RefCell<BTreeSet<PartitionKey>>,
     is_reviewing_retention: Cell<bool>,
+    purge_review: purge::PurgeReview,
     /// Rises only when a route, an ACL or the state of a replica here changes. Most metadata changes leave it alone.
     routing_generation: Cell<u64>,
     /// The log of one of them may have failed.
@@ -272,6 +274,7 @@ impl<I: Io> Shard<I> {
             deleted_at_start: RefCell::default(),
             undeleted: RefCell::default(),
             is_reviewing_retention: Cell::new(false),
+            purge_review: Default::default(),
             routing_generation: Cell::new(0),
             hindered: Rc::default(),
             held: RefCell::default(),

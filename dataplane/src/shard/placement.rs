@@ -5,6 +5,7 @@
 //! on the shard.
 
 use super::move_state::MoveState;
+use super::purge::WipedShards;
 use super::retained_replicas::RetainedReplicas;
 use crate::io::Instant;
 use crate::partition::placement::lanes::lanes;
@@ -27,6 +28,7 @@ pub struct Placement {
     /// A panic ends the process, so nothing sees this state after one.
     pub(super) moves: Arc<AssertUnwindSafe<MoveState>>,
     pub(crate) retained: Arc<RetainedReplicas>,
+    pub(super) wiped: Arc<WipedShards>,
 }
 
 /// The first shards, which get the partitions.
@@ -76,6 +78,7 @@ impl Placement {
             })),
             moves: Arc::new(AssertUnwindSafe(MoveState::new(shards))),
             retained: Arc::default(),
+            wiped: Arc::default(),
         }
     }
 

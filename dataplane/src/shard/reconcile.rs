@@ -92,7 +92,7 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, before: &MetadataImag
     let fate_of = |topic: TopicId| {
         if image.retained_topics.contains_key(&topic) {
             Fate::Retain
-        } else if metadata.deleted.contains(&topic) {
+        } else if metadata.deleted.contains(&topic) || image.is_deleted(topic) {
             Fate::Delete
         } else {
             Fate::SetAside

@@ -17,6 +17,7 @@ const FREE_BYTES_MAX: u64 = 32 * GIB;
 
 /// Starts a review, unless one is running or the broker retains nothing.
 pub(crate) fn start_review<I: Io>(shard: &Rc<Shard<I>>) {
+    super::purge::start_review(shard);
     let retained = &shard.placement.retained;
     if shard.id.0 == 0 {
         let gauge = &shard.metrics.families.resources.deleted_topic_bytes;

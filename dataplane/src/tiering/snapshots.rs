@@ -44,7 +44,7 @@ const TURN_MS: u64 = 5_000;
 const COORDINATOR_SILENCE_MS: u64 = 10_000;
 /// How long a new claim may take to reach the broker's disk.
 const CLAIM_STORED_MS_MAX: u64 = 10_000;
-/// While an operator waits for a load or a deletion, no interval is longer.
+/// While an operator waits for a load, a deletion or a purge, no interval is longer.
 const REQUEST_INTERVAL_MS: u64 = 3_000;
 /// With a backup, old snapshots are deleted once in this many, which saves their listings.
 const SNAPSHOTS_PER_CLEANUP: u64 = 8;
@@ -80,7 +80,8 @@ fn interval_ms<I: Io>(context: &TieringContext<I>) -> u64 {
 
 /// The time from one snapshot to the next.
 fn pause_ms<I: Io>(context: &TieringContext<I>) -> u64 {
-    let has_requests = context.with_image(|image| image.backup.has_requests());
+    let has_requests =
+        context.with_image(|image| image.backup.has_requests() || image.has_unstored_purge());
     let limit_ms = if has_requests {
         REQUEST_INTERVAL_MS
     } else {

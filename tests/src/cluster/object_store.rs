@@ -182,8 +182,26 @@ impl ObjectStore for Connection {
         let bytes = Arc::unwrap_or_clone(bytes);
         self.request(move |bucket| {
             bucket.check_room()?;
-            let before = bucket.objects.borrow_mut().insert(name.clone(), bytes);
-            assert!(before.is_none(), "{name} was overwritten");
+            let mut objects = bucket.objects.borrow_mut();
+            // A purge may only zero bytes of a shared object.
+            let is_redaction = |before: &Vec<u8>| {
+                let mut pairs = before.iter().zip(&bytes);
+                name.ends_with(".records")
+                    && before.len() == bytes.len()
+                    && pairs.all(|(old, new)| new == old || *new == 0)
+                    && bucket
+                        .control
+                        .borrow()
+                        .image()
+                        .purged_topics()
+                        .next()
+                        .is_some()
+            };
+            assert!(
+                objects.get(&name).is_none_or(is_redaction),
+                "{name} was overwritten"
+            );
+            objects.insert(name, bytes);
             bucket.coverage.count(Effect::ObjectStored);
             Ok(())
         })

@@ -1,6 +1,10 @@
 //! Deletes a topic under its clients and undeletes it. The model keeps the topic meanwhile, so every
 //! check of its records, transactions and offsets applies across the deletion.
 
+mod gaps;
+pub mod purges;
+mod remains;
+
 use config_tables::deletion::RETENTION_MS;
 use control_api::calls::{AssignName, DeleteTopics};
 use control_api::ids::TopicId;

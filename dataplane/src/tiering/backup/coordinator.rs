@@ -17,6 +17,7 @@ use futures::future::{Either, select};
 use super::cut::{self, Cut};
 use super::decisions::Decisions;
 use super::monitor;
+use super::purge::Purger;
 use super::sweep::Sweep;
 use super::{history, parent, passes, plan, requests, retained};
 use crate::io::objects::StoreError;
@@ -41,6 +42,7 @@ pub(crate) struct Coordinator<I: Io> {
     context: Rc<TieringContext<I>>,
     garbage: Rc<Garbage<I>>,
     sweep: Rc<Sweep<I>>,
+    purger: Rc<Purger<I>>,
     /// The snapshot that `working` continues. `None` before the first claim.
     parent: Option<SnapshotId>,
     /// The catalog of that snapshot, once it is known.
@@ -96,6 +98,7 @@ impl<I: Io> Coordinator<I> {
         Coordinator {
             announced_at: context.io.now(),
             sweep: Sweep::new(context.clone(), garbage.clone()),
+            purger: Purger::new(context.clone()),
             context,
             garbage,
             parent: None,
@@ -444,6 +447,8 @@ impl<I: Io> Coordinator<I> {
         self.discard_replaced(&catalog);
         self.adopt(Some(snapshot), catalog.clone());
         self.sweep
+            .note_stored(catalog.clone(), snapshot.id.sequence);
+        self.purger
             .note_stored(catalog.clone(), snapshot.id.sequence);
         let context = self.context.clone();
         if round.is_some() {

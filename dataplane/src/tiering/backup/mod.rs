@@ -9,6 +9,7 @@
 //! lost.rs         confirms a lost object      passes.rs  the calls to the leaders
 //! retained.rs     lost copies and loads       parent.rs  the catalog to continue
 //! history.rs      loads of earlier cuts       expiry.rs  what has left the history
+//! purge.rs        erases purged topics        redaction.rs  their pieces in shared objects
 //! requests.rs     the calls to the controllers
 //! ```
 
@@ -24,6 +25,8 @@ pub(super) mod monitor;
 mod parent;
 mod passes;
 mod plan;
+mod purge;
+mod redaction;
 mod requests;
 mod retained;
 mod shared;

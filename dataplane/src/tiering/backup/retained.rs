@@ -31,6 +31,8 @@ pub(super) fn follow_metadata(
         }
     }
     catalog.metadata_index = seen.max(image.index);
+    // A paused backup keeps the copies of other deleted topics.
+    (catalog.partitions).retain(|(topic, _), _| !image.is_purged(*topic));
     let states = image.replica_states.iter();
     let damaged = states.filter(|(_, it)| it.damage_index > seen);
     let mut damaged = Vec::from_iter(damaged.map(|(key, _)| *key));

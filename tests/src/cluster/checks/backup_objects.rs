@@ -4,7 +4,7 @@ use std::future::ready;
 use std::ops::Range;
 use std::sync::Arc;
 
-use control_api::backup::BackupDeletion;
+use control_api::backup::{BackupDeletion, HistoryGap};
 use dataplane::broker::restore::{BeforeHistory, Snapshot};
 use dataplane::io::objects::{Cause, Encode, ObjectStore, StoreFuture};
 use dataplane::io::{Io, Slice};
@@ -47,6 +47,13 @@ pub fn check_history(objects: &Objects, at_ms: i64) -> Option<i64> {
         );
     }
     Some(range.start_ms)
+}
+
+/// As `restore --from-bucket --dry-run --at` does, it reads and verifies every object.
+pub fn read_verified(objects: &Objects, at_ms: i64) -> Result<Snapshot, HistoryGap> {
+    let store = ReadOnly(objects);
+    let reading = Snapshot::read_verified(&store, None, Some(at_ms), u64::MAX);
+    futures::executor::block_on(reading).map_err(|error| error.downcast().unwrap())
 }
 
 /// Deletes the paused backup, and waits until its objects are gone.

@@ -5,6 +5,8 @@ use dataplane::io::Io;
 use millrace_tests::cluster::backup::{set_interval, wait_for_requests};
 use millrace_tests::cluster::history::{DAY_MS, begin_load, set_length};
 use millrace_tests::cluster::object_store::is_of_partition;
+use millrace_tests::cluster::undeletion::purges;
+use millrace_tests::sweep::for_each_seed;
 
 use super::super::rig::Rig;
 use super::super::tiering::{objects, offloaded};
@@ -50,6 +52,11 @@ fn with_history(rig: Rig) -> Rig {
     set_interval(&rig.cluster, 1_000);
     set_length(&rig.cluster, DAY_MS);
     rig
+}
+
+#[test]
+fn a_purge_leaves_no_record_and_no_restore_hides_an_outage() {
+    for_each_seed(2, purges::run);
 }
 
 #[test]

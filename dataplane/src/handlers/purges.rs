@@ -1,0 +1,91 @@
+//! Says how far purges have come, as [`kafka_client::purges`] describes it.
+
+use super::admin::Refusal;
+use super::private_resources::Entry;
+use super::staleness::Staleness;
+use crate::io::Io;
+use crate::request::access::Access;
+use crate::shard::backup_port::purge_delay_ms;
+use crate::shard::services::Services;
+use crate::shard::{purge, strays};
+use control_api::erased::{ErasedTopic, ErasureStage};
+use control_api::ids::TopicId;
+use control_api::image::MetadataImage;
+use control_api::level::Level;
+use control_api::security::acl::{Operation, ResourceType};
+use kafka_client::purges::{PurgeState, Stage};
+use std::path::Path;
+
+/// For the snapshot before the delay, and the requests after it.
+const STORE_MARGIN_MS: u64 = 10_000;
+
+pub(super) async fn describe<I: Io>(
+    services: &Services<I>,
+    data: &Path,
+    access: &Access<'_>,
+    name_or_id: &str,
+) -> Result<Vec<Entry>, Refusal> {
+    Staleness::of(services).check_admin()?;
+    let image = services.image();
+    let mut entries = Vec::new();
+    for topic in find(&image, access, name_or_id) {
+        let erased = image.erased_topics.get(&topic);
+        let stage = if image.feature_level < Level::GUARDED_RESTORES {
+            Stage::Untracked
+        } else if image.topics.contains_key(&topic) {
+            Stage::Live
+        } else if !image.is_purged(topic) {
+            Stage::Deleted
+        } else if purge::is_finished(&services.io, data, &image, topic).await {
+            Stage::Erased
+        } else {
+            Stage::Erasing
+        };
+        let mut brokers = Vec::from_iter(image.brokers.keys().map(|it| it.0));
+        brokers.extend(image.restore.absent_brokers.iter().map(|it| it.0));
+        let state = PurgeState {
+            id: topic.to_string(),
+            stage,
+            store_until_ms: erased.and_then(|it| store_until_ms(services, &image, it)),
+            brokers,
+        };
+        entries.push(Entry {
+            json: state.to_json(),
+            id: state.id,
+        });
+    }
+    Ok(entries)
+}
+
+/// As for a deleted topic's files, whoever knows an id needs no permission.
+fn find(image: &MetadataImage, access: &Access<'_>, name_or_id: &str) -> Vec<TopicId> {
+    let id = strays::parse_id(name_or_id);
+    let matching = |is_wanted: &dyn Fn(&ErasedTopic) -> bool| {
+        let erased = image.erased_topics.iter().filter(|(_, it)| is_wanted(it));
+        Vec::from_iter(erased.map(|(topic, _)| *topic))
+    };
+    match id {
+        Some(id) if image.is_purged(id) => {
+            let index = image.erased_topics[&id].index;
+            matching(&|it| it.index == index && it.stage != ErasureStage::Expired)
+        }
+        Some(id) if image.knows_topic(id) || image.feature_level < Level::GUARDED_RESTORES => {
+            vec![id]
+        }
+        _ if access.may_silently(Operation::Describe, ResourceType::Topic, name_or_id) => {
+            matching(&|it| it.name == name_or_id)
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn store_until_ms<I: Io>(
+    services: &Services<I>,
+    image: &MetadataImage,
+    erased: &ErasedTopic,
+) -> Option<i64> {
+    let passed_ms = (image.store_claims.elapsed_ms).saturating_sub(erased.elapsed_ms);
+    let left_ms = purge_delay_ms(&services.settings).saturating_sub(passed_ms) + STORE_MARGIN_MS;
+    let until_ms = services.io.wall_clock_ms().saturating_add_unsigned(left_ms);
+    (erased.stage == ErasureStage::Purging).then_some(until_ms)
+}
