@@ -105,6 +105,9 @@ pub(super) struct BucketArgs {
     /// Leave the SCRAM users out, because the secret that encrypts them is lost
     #[arg(long, requires = "from_bucket")]
     pub(super) without_users: bool,
+    /// Take the users and ACLs of the restored time instead of the newest. Access that was revoked since works again
+    #[arg(long, requires = "from_bucket")]
+    pub(super) earlier_access: bool,
     /// Take the store at once, without watching for two snapshot intervals whether the old cluster still runs
     #[arg(long, requires = "from_bucket")]
     pub(super) no_wait: bool,

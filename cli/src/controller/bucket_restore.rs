@@ -51,7 +51,7 @@ pub(super) async fn run(
     let config = args
         .store
         .resolve()?
-        .context("--from-bucket needs --tiered-store")?;
+        .context("--from-bucket needs --tiered-store, or a profile with tiered_store")?;
     let failed = || format!("cannot restore from {config}");
     let secret_file = restore.running.credentials.secret_file.as_deref();
     let secret = match args.without_users {
@@ -66,8 +66,15 @@ pub(super) async fn run(
     } else {
         VERIFIED_BYTES_MAX
     };
-    let reading = Snapshot::read_verified(&store, secret.as_ref(), args.at, bytes_max);
+    let earlier_secret = secret.as_ref().filter(|_| args.earlier_access);
+    let reading = Snapshot::read_verified(&store, earlier_secret, args.at, bytes_max);
     let mut snapshot = reading.await.map_err(with_range).with_context(failed)?;
+    let access_ms = if args.earlier_access {
+        snapshot.taken_ms()
+    } else {
+        let adopted = snapshot.adopt_newest_access(&store, secret.as_ref());
+        adopted.await.with_context(failed)?
+    };
     let incomplete = snapshot.incomplete_partitions();
     let target = match args.dry_run {
         true => None,
@@ -115,7 +122,7 @@ pub(super) async fn run(
         &incomplete,
         restored_ms,
     )?;
-    let mut lines = describe_kept(&snapshot, &restored);
+    let mut lines = describe_kept(&snapshot, &restored, access_ms);
     lines.extend(describe_lost(&snapshot, &restored));
     lines.extend(
         snapshot
@@ -166,6 +173,7 @@ pub(super) async fn run(
         "cluster_id": snapshot.image.cluster_id,
         "recovery_point": snapshot.recovery_point_ms().map(time),
         "snapshot_time": time(snapshot.taken_ms()),
+        "access_time": time(access_ms),
         "incomplete_partitions": incomplete.len(),
         "dry_run": args.dry_run,
         "topics": snapshot.image.topics.len(),
@@ -195,7 +203,7 @@ fn with_range(error: anyhow::Error) -> anyhow::Error {
     }
 }
 
-fn describe_kept(snapshot: &Snapshot, restored: &Restored) -> Vec<String> {
+fn describe_kept(snapshot: &Snapshot, restored: &Restored, access_ms: i64) -> Vec<String> {
     let (image, offsets) = (&snapshot.image, &restored.offsets);
     let mut lines = vec![
         format!("cluster: {}", image.cluster_id),
@@ -205,6 +213,7 @@ fn describe_kept(snapshot: &Snapshot, restored: &Restored) -> Vec<String> {
             time(snapshot.taken_ms()),
             image.index
         ),
+        format!("users and ACLs: as of {}", time(access_ms)),
         format!(
             "restored: {} topics with their configs, {} ACLs, {} SCRAM users, {} quotas, and {} committed offsets of {} groups",
             image.topics.len(),

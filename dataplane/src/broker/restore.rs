@@ -1,5 +1,7 @@
 //! Reads a cluster's newest metadata snapshot from its object store, and takes the store over for the restored cluster.
 
+mod access;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::ops::Range;

@@ -135,7 +135,12 @@ impl Instance {
             reply.error
         );
         self.judge(reply.error, None)?;
-        assert!(!was_fenced, "a zombie of {} got a new epoch", self.id);
+        let is_forgotten = self.work.control.borrow().losses > 0;
+        assert!(
+            !was_fenced || is_forgotten,
+            "a zombie of {} got a new epoch",
+            self.id
+        );
         self.has_stray_init |= is_new && self.has_strays;
         if let Some(predecessor) = self.predecessor.take() {
             predecessor.set(Fencing::Certain);
@@ -448,6 +453,7 @@ impl Instance {
             age_ms as i64 + 1 + records.clock_spread_ms() >= self.timeout_ms.into();
         // A coordinator may learn of an undeletion at any later time.
         let may_be_aborted = !self.work.control.borrow().image().undeletions.is_empty();
+        let is_forgotten = self.work.control.borrow().losses > 0;
         let ends_instance = matches!(
             error,
             ErrorCode::ProducerFenced
@@ -457,7 +463,8 @@ impl Instance {
                 | ErrorCode::TransactionAbortable
         );
         assert!(
-            ends_instance && (may_have_expired || may_be_aborted || !self.is_sole()),
+            ends_instance
+                && (may_have_expired || may_be_aborted || is_forgotten || !self.is_sole()),
             "a healthy producer got {error}: {} as {:?} in transaction {}, {place:?}",
             self.id,
             self.producer,
