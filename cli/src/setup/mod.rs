@@ -114,7 +114,7 @@ fn set_up_release(namespace: &str, arguments: &Arguments) -> Result<()> {
     let text = format!(
         "wrote the Secrets of {} cluster; to apply them, run:\nkubectl apply --server-side -f {}\n",
         if is_new { "a new" } else { "the existing" },
-        file.display()
+        process_support::shell::quoted(&file)
     );
     let object = json!({"directory": root.0.to_string_lossy(), "secrets": file.to_string_lossy()});
     arguments.output.format().print(&text, &object)

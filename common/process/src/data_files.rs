@@ -54,7 +54,7 @@ pub fn check_access(data: &Path) -> io::Result<()> {
         denied.display(),
         user.as_raw(),
         owner.unwrap_or_default(),
-        data.display()
+        crate::shell::quoted(data)
     );
     Err(io::Error::new(ErrorKind::PermissionDenied, text))
 }
