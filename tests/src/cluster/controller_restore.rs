@@ -98,7 +98,7 @@ fn newest_image(cluster: &Cluster) -> Option<MetadataImage> {
 }
 
 /// A running broker would have stored its metadata before the operator came for the files.
-fn is_ahead_of_files(cluster: &Cluster, broker: BrokerId) -> bool {
+pub(super) fn is_ahead_of_files(cluster: &Cluster, broker: BrokerId) -> bool {
     let stored = newest_image(cluster).map_or(0, |it| it.index);
     let processes = cluster.processes.borrow();
     let shards = processes[&broker].shards.borrow();
@@ -107,7 +107,7 @@ fn is_ahead_of_files(cluster: &Cluster, broker: BrokerId) -> bool {
 
 /// The image may lack the last elections, log starts and markers. It must have the topics and
 /// what refers to the store, because the checks' model has no way to take those back.
-fn has_recent_image(cluster: &Cluster) -> bool {
+pub(super) fn has_recent_image(cluster: &Cluster) -> bool {
     let essentials = |image: &MetadataImage| {
         let topics = image.topics.values().map(|topic| {
             let replicas = Vec::from_iter(topic.partitions.iter().map(|it| it.replicas.clone()));
@@ -130,7 +130,7 @@ fn has_recent_image(cluster: &Cluster) -> bool {
 
 /// Returns whether every broker and partition serves. Logs that have diverged need an operator, who
 /// gives up nothing once all replicas have reported, as the checks of the records show.
-fn elect_leaders(cluster: &Cluster) -> bool {
+pub(super) fn elect_leaders(cluster: &Cluster) -> bool {
     if !cluster.brokers().all(|id| cluster.is_in_service(id)) {
         return false;
     }

@@ -12,11 +12,12 @@ use control_api::retained::Purge;
 use dataplane::io::Io;
 
 use super::member::GROUP;
-use super::model::{Model, place};
+use super::model::{Model, place, prefix};
 use super::{BACKUP_INTERVAL_MS, BROKERS, NAME, PARTITIONS, disturb, persist};
 use crate::cluster::committed::call;
 use crate::cluster::coverage::Effect;
-use crate::cluster::{Cluster, history, undeletion};
+use crate::cluster::{Cluster, controller_restore, history, host, undeletion};
+use crate::sim::CrashKind;
 
 pub(super) struct Operator {
     model: Rc<Model>,
@@ -52,7 +53,7 @@ impl Operator {
             1..=3 => self.undelete_over_a_new_topic(cluster),
             4..=6 => self.restore(cluster),
             7 => self.undo_replacement(cluster),
-            8 => self.restore_controllers(cluster),
+            8 => restore_controllers(cluster),
             _ => self.purge(cluster),
         }
     }
@@ -130,8 +131,6 @@ impl Operator {
         }
     }
 
-    fn restore_controllers(&mut self, _cluster: &mut Cluster) {}
-
     /// Erases every log that the name has had, and creates it again.
     fn purge(&mut self, cluster: &mut Cluster) {
         delete(cluster, self.live);
@@ -146,8 +145,13 @@ impl Operator {
         });
         // No request with a record or an offset of the old life is under way after this.
         cluster.pass(4_000);
+        let erased = prefix(self.model.life.get());
         self.model.begin_life();
         *self = Operator::new(cluster, &self.model);
+        persist(cluster, "the erasure of purged records", |cluster| {
+            cluster.pass(2_000);
+            (!is_stored(cluster, erased.as_bytes())).then_some(())
+        });
     }
 
     fn assign(&mut self, cluster: &mut Cluster, topic: TopicId, replaced: Option<TopicId>) {
@@ -181,6 +185,38 @@ fn create(cluster: &mut Cluster, model: &Model) -> TopicId {
     });
     model.note_creation();
     topic.id
+}
+
+/// The offsets come from a surviving controller. A succession may be under way.
+fn restore_controllers(cluster: &mut Cluster) {
+    cluster.control.borrow_mut().set_available(false);
+    cluster.pass(3_000);
+    if !controller_restore::has_recent_image(cluster) {
+        return cluster.control.borrow_mut().set_available(true);
+    }
+    for broker in cluster.brokers() {
+        if controller_restore::is_ahead_of_files(cluster, broker) {
+            cluster.crash(broker, CrashKind::ProcessKilled);
+        }
+    }
+    let offsets = cluster.control.borrow().offsets.clone();
+    controller_restore::restore(cluster, Some(offsets));
+    persist(cluster, "a restore of the controllers", |cluster| {
+        controller_restore::elect_leaders(cluster).then_some(())
+    });
+    cluster.coverage.count(Effect::ControllersRestored);
+}
+
+/// Whether a file or an object has these bytes.
+fn is_stored(cluster: &Cluster, wanted: &[u8]) -> bool {
+    let has_it = |bytes: &[u8]| bytes.windows(wanted.len()).any(|it| it == wanted);
+    let is_on_disk = |host: String| {
+        let mut paths = cluster.simulation.paths(&host).into_iter();
+        paths.any(|path| has_it(&cluster.simulation.file_bytes(&host, path).unwrap()))
+    };
+    let mut buckets = cluster.bucket.iter();
+    buckets.any(|it| it.objects.borrow().values().any(|bytes| has_it(bytes)))
+        || cluster.brokers().map(host).any(is_on_disk)
 }
 
 fn delete(cluster: &mut Cluster, topic: TopicId) {
