@@ -139,7 +139,11 @@ pub fn restored_states(
     has_brokers: bool,
 ) -> anyhow::Result<QuorumStates> {
     let (_, newest) = image::newest(images)?;
-    let restored = image::for_surviving_logs(newest)?;
+    let restored = if has_brokers {
+        image::for_surviving_logs(newest)?
+    } else {
+        image::with_margins(newest)?
+    };
     let empty = || export::import(restored.feature_level, std::iter::empty());
     let mut offsets = offsets.unwrap_or_else(empty);
     offsets.retire_producers();

@@ -39,7 +39,7 @@ pub(super) fn register(
     }
     if is_other_process {
         balancing::note_registration(change, new.id);
-        super::restored::note_registration(change, new.id);
+        super::restored::note_registration(change, new);
         stale_names::forget_fencing(change, new.id);
         // The new process may have other listeners, and publishes them before it is unfenced.
         security::replace_endpoints(change, new.id, &[]);

@@ -2,11 +2,14 @@
 //! (feature level 13).
 
 use super::integrity::Integrity;
+use super::unpublished::Partition;
 use super::{Change, partition, storage_health};
-use control_api::ids::{BrokerId, LeaderEpoch};
+use control_api::ids::{BrokerId, LeaderEpoch, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage};
+use control_api::partitions::in_sync_needed;
 use control_api::recovery::RecoveryState;
-use control_api::replica_health::LogPosition;
+use control_api::registration::BrokerRegistration;
+use control_api::replica_health::{DiskGeneration, LogPosition};
 use control_api::storage_health::LossCause;
 use control_api::transactions::{Marker, PartitionId};
 
@@ -30,12 +33,41 @@ pub(super) fn record_unknown_transactions(
     }
 }
 
-pub(super) fn note_registration(change: &mut Change, broker: BrokerId) {
-    if change.image.restore.absent_brokers.contains(&broker) {
-        let mut restore = change.image.restore.clone();
-        restore.absent_brokers.retain(|id| *id != broker);
-        change.push(MetadataEvent::RestoreChanged(restore));
+/// Restored controllers know no disks. They do know that a former broker had used its own, so a
+/// directory that has never been used counts as an older copy.
+pub(super) fn note_registration(change: &mut Change, new: &BrokerRegistration) {
+    if !change.image.restore.absent_brokers.contains(&new.id) {
+        return;
     }
+    if let Some(disk) = new.disk.filter(|_| expects_logs(change.image)) {
+        let used = DiskGeneration {
+            sequence: 1,
+            ..DiskGeneration::default()
+        };
+        change.integrity.raise_generation(new.id, disk.id, used);
+    }
+    let mut restore = change.image.restore.clone();
+    restore.absent_brokers.retain(|id| *id != new.id);
+    change.push(MetadataEvent::RestoreChanged(restore));
+}
+
+/// Whether the first election after a restore finds every acknowledged record, although no holder
+/// is known: each was on `min.insync.replicas` disks, and fewer were lost.
+pub(super) fn has_intact_copy(image: &MetadataImage, topic: TopicId, known: &Partition) -> bool {
+    let needed = |topic| in_sync_needed(image, topic, known.record.replicas.len());
+    expects_logs(image)
+        && known.recovery.chain.last_epoch().is_none()
+        && Some(known.reserve.emptied.len()) < image.topics.get(&topic).map(needed)
+}
+
+/// Whether the broker is registered, or has not come back from a restore yet.
+pub(super) fn is_member(image: &MetadataImage, broker: BrokerId) -> bool {
+    image.brokers.contains_key(&broker) || image.restore.absent_brokers.contains(&broker)
+}
+
+/// Whether the last restore was from brokers that had kept their logs.
+fn expects_logs(image: &MetadataImage) -> bool {
+    image.restore.retired_producers_end > 0
 }
 
 /// The first leader after a restore deletes up to these offsets before it serves.

@@ -302,7 +302,7 @@ fn replace_removed_brokers(
     change: &Change,
     partitions: &mut [PartitionRecord],
 ) -> Vec<Option<Vec<BrokerId>>> {
-    let is_removed = |id: &BrokerId| !change.image.brokers.contains_key(id);
+    let is_removed = |id: &BrokerId| !super::restored::is_member(change.image, *id);
     let affected = partitions
         .iter()
         .filter(|it| it.replicas.iter().any(is_removed));

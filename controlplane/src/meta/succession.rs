@@ -182,7 +182,7 @@ fn unknown_ends(image: &MetadataImage, topics: &[TopicId], count: usize) -> Vec<
             if holders.is_empty() {
                 holders.clone_from(&record.replicas);
             }
-            holders.retain(|id| image.brokers.contains_key(id));
+            holders.retain(|id| super::restored::is_member(image, *id));
             let partition = (retained.record.id, number);
             all.extend((!holders.is_empty()).then_some(UnknownEnd { partition, holders }));
         }

@@ -114,6 +114,7 @@ fn raise(mut image: MetadataImage) -> Option<MetadataImage> {
         image.restore.absent_brokers.extend(image.brokers.keys());
     }
     image.restore.stalled_markers.clear();
+    image.restore.retired_producers_end = 0;
     image.brokers.clear();
     image.security.endpoints.clear();
     // The restored controllers know of no reassignment, and of no eligible or failed replica.

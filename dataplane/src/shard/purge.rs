@@ -118,6 +118,10 @@ async fn review<I: Io>(shard: &Rc<Shard<I>>) -> io::Result<bool> {
     shard.log_shared.wipe_stale_buffers(&shard.io).await;
     let mut finished = pending;
     finished.retain(|_, marker| wiped.shards(marker).len() == shard.reached.len());
+    // A restore of the controllers knows only the purges that a stored image has.
+    let image = shard.image();
+    let is_stored = |it: &ErasedTopic| it.index <= shard.metadata.stored_index();
+    finished.retain(|topic, _| image.erased_topics.get(topic).is_some_and(is_stored));
     if shard.id.0 == 0 && !finished.is_empty() {
         finish(shard, &finished).await?;
     }

@@ -8,7 +8,7 @@ use super::state::{leadership, with_leadership};
 use crate::meta::availability::{is_available, is_live, may_lead};
 use crate::meta::integrity::FinalLog;
 use crate::meta::unpublished::Partition;
-use crate::meta::{Change, backup, storage_health};
+use crate::meta::{Change, backup, restored, storage_health};
 use control_api::ids::{BrokerId, TopicId};
 use control_api::image::MetadataImage;
 use control_api::level::Level;
@@ -293,6 +293,11 @@ fn record_election(
         _ if backup::may_elect_any(change, place.0) => None,
         (Election::LongestLog | Election::Unclean, true) => Some(LossCause::DamagedLeader),
         (Election::Unclean, false) => Some(LossCause::UncleanElection),
+        (Election::LongestLog, false)
+            if restored::has_intact_copy(change.image, place.0, partition) =>
+        {
+            None
+        }
         (Election::LongestLog, false) if !partition.reserve.emptied.is_empty() => {
             Some(LossCause::DamagedHolders)
         }

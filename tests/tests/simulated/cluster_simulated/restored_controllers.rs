@@ -1,10 +1,11 @@
 //! What a restore of the controllers keeps, and the topics that are created while brokers are away.
 
-use control_api::calls::CreateTopics;
+use control_api::calls::{CreateTopics, PurgeTopics};
 use control_api::cordon::CORDONED_LOG_DIRS;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::message::{ConfigResource, NewTopic};
-use millrace_tests::cluster::{committed, controller_restore};
+use control_api::retained::Purge;
+use millrace_tests::cluster::{committed, controller_restore, host, undeletion};
 use millrace_tests::sim::CrashKind;
 use millrace_tests::sweep::for_each_seed;
 
@@ -55,6 +56,68 @@ fn trimmed_records_stay_deleted_although_a_replica_has_missed_that() {
         let leader = rig.record().leader.unwrap();
         assert_eq!(rig.log_start(leader.0), 25);
     });
+}
+
+#[test]
+fn a_purge_reaches_a_broker_that_returns_after_a_restore() {
+    let mut rig = Rig::new(1, "2");
+    rig.write(5);
+    rig.stop(3);
+    let topic = rig.place.id;
+    assert!(undeletion::delete(&rig.cluster, topic));
+    let purge = Purge {
+        topics: vec![topic],
+        index_max: u64::MAX,
+        includes_tiers: true,
+    };
+    committed::call(&rig.cluster, PurgeTopics(purge)).unwrap();
+    let paths = |rig: &Rig, broker| {
+        let all = rig.cluster.simulation.paths(&host(BrokerId(broker)));
+        let all = all.into_iter().map(|it| it.display().to_string());
+        Vec::from_iter(all.filter(|it| it.contains(&topic.to_string())))
+    };
+    let is_purged =
+        |rig: &Rig, broker| matches!(&paths(rig, broker)[..], [it] if it.contains("/purged/"));
+    while !is_purged(&rig, 1) {
+        rig.cluster.pass(1);
+    }
+    rig.cluster.crash(BrokerId(1), CrashKind::ProcessKilled);
+    rig.cluster.crash(BrokerId(2), CrashKind::ProcessKilled);
+    controller_restore::restore(&rig.cluster, None);
+    (1..=3).for_each(|broker| rig.start(broker));
+    rig.wait_until("broker 3 has erased it", |rig| is_purged(rig, 3));
+}
+
+#[test]
+fn a_disk_that_is_lost_with_the_controllers_is_a_loss_if_it_may_have_had_the_only_copy() {
+    for (in_sync_min, losses) in [("1", 1), ("2", 0)] {
+        let mut rig = Rig::new(1, in_sync_min);
+        rig.write(5);
+        rig.cluster.pass(2_000);
+        rig.cluster.lose_disk(BrokerId(1));
+        controller_restore::restore(&rig.cluster, None);
+        rig.start(1);
+        rig.assert_recovers();
+        assert_eq!(rig.cluster.control.borrow().meta().loss_count(), losses);
+    }
+}
+
+#[test]
+fn a_topic_that_is_undeleted_after_a_restore_keeps_the_replicas_of_absent_brokers() {
+    let mut rig = Rig::new(1, "2");
+    rig.write(5);
+    assert!(undeletion::delete(&rig.cluster, rig.place.id));
+    rig.cluster.pass(2_000);
+    rig.kill(3);
+    controller_restore::restore(&rig.cluster, None);
+    rig.cluster.pass(5_000);
+    assert!(undeletion::try_undelete(
+        &rig.cluster,
+        rig.place.id,
+        &rig.place.topic
+    ));
+    rig.start(3);
+    rig.assert_recovers();
 }
 
 #[test]
