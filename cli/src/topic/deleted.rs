@@ -14,7 +14,7 @@ pub(super) struct Listed {
     pub(super) topic: DeletedTopic,
     pub(super) address: String,
     bytes: u64,
-    complete_partitions: BTreeSet<i32>,
+    pub(super) complete_partitions: BTreeSet<i32>,
 }
 
 impl Listed {

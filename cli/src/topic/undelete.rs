@@ -131,6 +131,12 @@ fn load_from_backup(
     let controllers = options.controllers.load()?.with_context(|| {
         format!("{reason}, and loading the backup needs --controllers; to do without, add --without-backup")
     })?;
+    if !listed.complete_partitions.is_empty() {
+        let effect = format!(
+            "takes all partitions from the last backup before the deletion, because {reason}. The others may have later records, which --without-backup keeps"
+        );
+        options.confirmation.ask(cluster, &effect)?;
+    }
     output::note(&format!("{reason}, so the records come from the backup"));
     let controllers = controllers.of_cluster(cluster);
     let request = TimeRestoreRequest {

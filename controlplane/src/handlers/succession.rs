@@ -31,16 +31,20 @@ impl<B: Backend> Handler<AssignName> for Handlers<B> {
             let Some((topic, succession)) = state.preview_succession(&checked)? else {
                 return Ok(());
             };
-            let mut groups = offsets.groups_without_offsets(topic, |members| {
+            let groups = offsets.groups_without_offsets(topic, |members| {
                 has_old_positions(members, state.image(), &checked.name, &succession)
             });
-            let mut reason = "they have no offsets there";
-            if let Some(replaced) = checked.replaced.filter(|_| groups.is_empty()) {
-                let after_ms = now_ms.saturating_sub_unsigned(RUNNING_AFTER_COMMIT_MS);
-                groups = offsets.groups_committing_without_members(replaced, after_ms);
-                reason = "their consumers assign partitions to themselves";
+            refuse_groups(&groups, "they have no offsets there", "")?;
+            let reason = "their consumers assign partitions to themselves";
+            // A loaded replacement is a part of the log that these consumers have read.
+            if !state.image().topics.contains_key(&checked.topic) {
+                let groups = offsets.groups_ahead_without_members(topic, &succession.predecessors);
+                let then = ", and then delete their offsets of the live topic, or purge the later deleted one";
+                refuse_groups(&groups, reason, then)?;
             }
-            refuse_groups(&groups, reason)
+            let after_ms = now_ms.saturating_sub_unsigned(RUNNING_AFTER_COMMIT_MS);
+            let committing = |it| offsets.groups_committing_without_members(it, after_ms);
+            refuse_groups(&checked.replaced.map_or_else(Vec::new, committing), reason, "")
         });
         checking.await??;
         let replaced = assignment.replaced.map(|it| it.to_string());
@@ -63,14 +67,14 @@ fn check_retention(image: &MetadataImage, wanted: &NameAssignment) -> Result<(),
     Ok(())
 }
 
-fn refuse_groups(groups: &[String], reason: &str) -> Result<(), ControlError> {
+fn refuse_groups(groups: &[String], reason: &str, then: &str) -> Result<(), ControlError> {
     if groups.is_empty() {
         return Ok(());
     }
     let shown = groups.iter().take(GROUPS_SHOWN_MAX);
     let names = Vec::from_iter(shown.map(|it| Printable(it).to_string())).join(", ");
     Err(ControlError::InvalidRequest(format!(
-        "{RUNNING_GROUPS}, because {reason}: {names}. Stop their consumers"
+        "{RUNNING_GROUPS}, because {reason}: {names}. Stop their consumers{then}"
     )))
 }
 

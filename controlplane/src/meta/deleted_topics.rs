@@ -5,6 +5,8 @@ use control_api::ids::{LeaderEpoch, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage, TopicRecord};
 use control_api::level::Level;
 use control_api::message::{ControlError, NewTopic};
+use control_api::readers::Readers;
+use control_api::retained::{Deleter, Deletion};
 use control_api::succession::NameAssignment;
 use control_api::tiering::{DeletedTopic, TopicRestore};
 
@@ -131,6 +133,17 @@ fn not_found(image: &MetadataImage) -> ControlError {
 pub(super) fn set(change: &mut Change, topic: TopicId, record: Option<DeletedTopic>) {
     change.push(MetadataEvent::DeletedTopicChanged { topic, record });
     forget_deletion(change, topic);
+}
+
+/// Stores who may read the topic now. It has no effect unless the topic can come back.
+pub(super) fn note_deletion(change: &mut Change, topic: TopicId, by: &Deleter) {
+    let record = change.image.deleted_name(topic).map(|name| Deletion {
+        by: by.clone(),
+        readers: Readers::of_name(change.image, name).bounded(),
+    });
+    if record.is_some() {
+        change.push(MetadataEvent::DeletionChanged { topic, record });
+    }
 }
 
 /// It has no effect while the topic can come back.

@@ -11,6 +11,9 @@ use std::collections::BTreeMap;
 /// They keep each list of deleted topics below about 10 MB.
 const TOPICS_MAX: usize = 1_000;
 const PARTITIONS_MAX: usize = 50_000;
+/// A deleter with less than a hundredth of a limit is no cause of the excess. Otherwise, among a
+/// thousand clients with one deletion each, the operator who has deleted two would lose both.
+const LIGHT_SHARE: usize = 100;
 
 #[derive(Clone, Copy)]
 struct Candidate {
@@ -66,23 +69,35 @@ fn choose_victim(image: &MetadataImage, mut all: Vec<Candidate>) -> Option<Topic
     let unknown = Deleter::default();
     let deleter = |it: &Candidate| image.deletions.get(&it.id).map_or(&unknown, |it| &it.by);
     let weight = |it: &Candidate| if counts_partitions { it.partitions } else { 1 };
-    keep_heaviest(&mut all, |it| &deleter(it).principal, weight);
-    keep_heaviest(&mut all, |it| &deleter(it).client, weight);
-    all.iter().min_by_key(|it| it.index).map(|it| it.id)
+    let limit = if counts_partitions {
+        PARTITIONS_MAX
+    } else {
+        TOPICS_MAX
+    };
+    let light_max = limit / LIGHT_SHARE;
+    keep_heaviest(&mut all, light_max, |it| &deleter(it).principal, weight);
+    keep_heaviest(&mut all, light_max, |it| &deleter(it).client, weight);
+    let is_awaited = |topic: TopicId| {
+        let mut pending = image.pending_successions();
+        pending.any(|(_, it)| it.predecessors.contains(&topic))
+    };
+    let oldest = all.iter().min_by_key(|it| (is_awaited(it.id), it.index));
+    oldest.map(|it| it.id)
 }
 
-/// Among equals, the one that has deleted last is the heaviest.
+/// Keeps all, unless one has a total above `light_max`.
 fn keep_heaviest<K: Ord>(
     all: &mut Vec<Candidate>,
+    light_max: usize,
     key: impl Fn(&Candidate) -> K,
     weight: impl Fn(&Candidate) -> usize,
 ) {
-    let mut totals = BTreeMap::<K, (usize, u64)>::new();
+    let mut totals = BTreeMap::<K, usize>::new();
     for candidate in all.iter() {
-        let (total, index) = totals.entry(key(candidate)).or_default();
-        *total += weight(candidate);
-        *index = candidate.index.max(*index);
+        *totals.entry(key(candidate)).or_default() += weight(candidate);
     }
-    let heaviest = totals.into_iter().max_by_key(|(_, it)| *it).map(|it| it.0);
-    all.retain(|it| Some(key(it)) == heaviest);
+    let heaviest = totals.values().copied().max();
+    if let Some(heaviest) = heaviest.filter(|it| *it > light_max) {
+        all.retain(|it| totals[&key(it)] == heaviest);
+    }
 }

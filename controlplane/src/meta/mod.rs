@@ -54,6 +54,7 @@ use control_api::message::{ControlError, Response};
 use control_api::partitions::OngoingReassignment;
 use control_api::recovery::PartitionRecovery;
 use control_api::replica_health::PartitionHealth;
+use control_api::retained::Deleter;
 use control_api::storage_health::{StorageHealth, StrayTotals};
 use integrity::Integrity;
 use security::SecurityBytes;
@@ -655,6 +656,11 @@ fn raise(change: &mut Change, level: Level) -> Result<(), ControlError> {
     replica_state::publish_all(change);
     for topic in change.unpublished.manual_topics.clone() {
         balancing::publish_manual(change, topic);
+    }
+    if current < Level::GUARDED_RESTORES && level >= Level::GUARDED_RESTORES {
+        for topic in Vec::from_iter(change.image.restorable_topics().map(|it| it.0)) {
+            deleted_topics::note_deletion(change, topic, &Deleter::default());
+        }
     }
     if current < Level::BALANCING && level >= Level::BALANCING {
         balancing::note_upgrade(change);

@@ -7,8 +7,7 @@ use control_api::image::{MetadataEvent, MetadataImage, PartitionRecord, TopicRec
 use control_api::level::Level;
 use control_api::message::{ControlError, NewPartitions, NewTopic};
 use control_api::partitions::new_topic_min_isr;
-use control_api::readers::Readers;
-use control_api::retained::{Deleter, Deletion};
+use control_api::retained::Deleter;
 
 /// Kafka's longest topic name.
 const NAME_BYTES_MAX: usize = 249;
@@ -139,15 +138,8 @@ pub(super) fn remove(
         retained::retain(change, &record, deleted_ms);
     }
     deleted_topics::keep(change, &record);
-    if let Some(by) = by.filter(|_| change.image.deleted_name(id).is_some()) {
-        let deletion = Deletion {
-            by: by.clone(),
-            readers: Readers::of_name(change.image, &record.name).bounded(),
-        };
-        change.push(MetadataEvent::DeletionChanged {
-            topic: id,
-            record: Some(deletion),
-        });
+    if let Some(by) = by {
+        deleted_topics::note_deletion(change, id, by);
     }
     super::stale_names::note_deletion(change, &record);
     if change.image.mirrors.topics.contains_key(&id) {
@@ -190,7 +182,7 @@ pub(super) fn extend(
     }
     let added = check_count(change, existing, new.count)?;
     let factor = replication_factor(change, topic);
-    let records: Vec<PartitionRecord> = match new.assignment.is_empty() {
+    let mut records: Vec<PartitionRecord> = match new.assignment.is_empty() {
         true => placement::place(change, added, i16::try_from(factor).unwrap_or(i16::MAX))?,
         false if new.assignment.len() == added => {
             let required = change.rules.keeps_replication_factor.then_some(factor);
@@ -203,6 +195,10 @@ pub(super) fn extend(
             )));
         }
     };
+    // Clients may know higher epochs from a topic of this name that had more partitions.
+    if let Some(succession) = change.image.successions.get(&new.topic) {
+        (records.iter_mut()).for_each(|it| it.leader_epoch = succession.first_epoch);
+    }
     let first = u32::try_from(existing).expect("bounded by the partitions a topic may have");
     change.push(MetadataEvent::PartitionsAdded {
         topic: new.topic,

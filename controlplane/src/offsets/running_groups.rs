@@ -1,5 +1,6 @@
 //! Finds the running groups that could not follow a name to another log.
 
+use super::committed::Committed;
 use super::{ConsumerGroup, OffsetsState};
 use control_api::groups::StoredMembers;
 use control_api::ids::TopicId;
@@ -17,21 +18,30 @@ impl OffsetsState {
         })
     }
 
-    /// The groups that have committed on `topic` after this time, and after their last member left.
-    /// Their consumers assign partitions to themselves, so no coordinator can make them rejoin.
+    /// The groups whose consumers assign partitions to themselves, and have committed on `topic`
+    /// after this time.
     pub(crate) fn groups_committing_without_members(
         &self,
         topic: TopicId,
         after_ms: i64,
     ) -> Vec<String> {
         self.find_groups(|group| {
-            let completed = group.completed.as_ref();
-            let mut offsets = group.offsets.range((topic, 0)..=(topic, u32::MAX));
-            completed.is_none_or(|it| it.members.is_empty())
-                && offsets.any(|(_, offset)| {
-                    offset.timestamp_ms > after_ms
-                        && offset.by > completed.map_or(group.offsets_deleted, |it| it.by)
-                })
+            own_commits(group, topic).any(|(_, it)| it.timestamp_ms > after_ms)
+        })
+    }
+
+    /// The groups whose consumers assign partitions to themselves, and are further in one of
+    /// `others` than in `topic`. Such a consumer may be running although it has not committed for long.
+    pub(crate) fn groups_ahead_without_members(
+        &self,
+        topic: TopicId,
+        others: &[TopicId],
+    ) -> Vec<String> {
+        self.find_groups(|group| {
+            let mut commits = others.iter().flat_map(|it| own_commits(group, *it));
+            commits.any(|(partition, other)| {
+                (group.offsets.get(&(topic, partition))).is_some_and(|it| it.offset < other.offset)
+            })
         })
     }
 
@@ -39,4 +49,15 @@ impl OffsetsState {
         let groups = self.groups.iter().filter(|(_, it)| is_wanted(it));
         groups.map(|(name, _)| name.to_string()).collect()
     }
+}
+
+/// The offsets that were committed after the group's last member left. No coordinator can make
+/// their consumers rejoin.
+fn own_commits(group: &ConsumerGroup, topic: TopicId) -> impl Iterator<Item = (u32, &Committed)> {
+    let completed = group.completed.as_ref();
+    let is_empty = completed.is_none_or(|it| it.members.is_empty());
+    let last = completed.map_or(group.offsets_deleted, |it| it.by);
+    let offsets = group.offsets.range((topic, 0)..=(topic, u32::MAX));
+    let own = offsets.filter(move |(_, it)| is_empty && it.by > last);
+    own.map(|((_, partition), it)| (*partition, it))
 }

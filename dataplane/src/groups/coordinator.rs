@@ -283,15 +283,18 @@ impl<I: Io> Coordinator<I> {
         owned.is_some_and(|it| self.loaded.borrow().get(&shard) == Some(&it.epoch))
     }
 
-    /// A group that is no longer here is taken over again, so that the removal is stored.
+    /// A group that is no longer here is taken over again, so that the removal is stored. Returns
+    /// its epoch or generation afterwards.
     pub(super) fn remove_members(
         self: &Rc<Self>,
         stored: StoredGroup,
         ids: &[Name],
-    ) -> Result<(), ErrorCode> {
+    ) -> Result<Option<i32>, ErrorCode> {
         self.take_over(&stored.name, self.epoch(&stored.name)?, stored.members);
-        self.step_known(&stored.name, |group, now| group.remove_members(now, ids));
-        Ok(())
+        Ok(self.step_known(&stored.name, |group, now| {
+            group.remove_members(now, ids);
+            group.number()
+        }))
     }
 
     /// The groups that are here, as far as they are meant.

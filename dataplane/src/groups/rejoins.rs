@@ -74,16 +74,27 @@ async fn remove_members<I: Io>(
         let group = Printable(group);
         tracing::info!(%group, topic = name, "the group rejoins, because its topic was restored");
     }
+    // Outside the classic protocol a member keeps its id when it joins again. There, the epoch that
+    // the removal has given the group shows when it is stored.
+    let mut epochs = BTreeMap::new();
     while !groups.is_empty() {
         for group in groups {
-            let members = Vec::from_iter(old[&group.name].iter().map(|it| Name::from(&**it)));
-            (coordinator.remove_members(group, &members)).map_err(|_| ControlError::Unavailable)?;
+            let name = group.name.clone();
+            let before = epoch(&group.members);
+            let members = Vec::from_iter(old[&name].iter().map(|it| Name::from(&**it)));
+            let after = coordinator.remove_members(group, &members);
+            let after = after.map_err(|_| ControlError::Unavailable)?;
+            if let Some((_, after)) = before.zip(after).filter(|(before, after)| after > before) {
+                epochs.entry(name).or_insert(after);
+            }
         }
         (shard.io.sleep_until(shard.io.now().after_ms(POLL_MS))).await;
         groups = load_pages(&shard.peers, &shards).await?;
-        groups.retain(|it| {
-            old.get(&it.name)
-                .is_some_and(|old| !old.is_disjoint(&ids(&it.members)))
+        groups.retain(|group| {
+            let wanted = epochs.get(&group.name).zip(epoch(&group.members));
+            let is_stored = wanted.is_some_and(|(wanted, stored)| stored >= *wanted);
+            let old = old.get(&group.name).filter(|_| !is_stored);
+            old.is_some_and(|old| !old.is_disjoint(&ids(&group.members)))
         });
     }
     let report = SuccessionReport {
@@ -114,5 +125,13 @@ fn ids(members: &StoredMembers) -> BTreeSet<String> {
             .iter()
             .map(|it| it.info().id.clone())
             .collect(),
+    }
+}
+
+fn epoch(members: &StoredMembers) -> Option<i32> {
+    match members {
+        StoredMembers::Classic(_) => None,
+        StoredMembers::Consumer(group) => Some(group.epoch),
+        StoredMembers::Roster(group) => Some(group.epoch),
     }
 }

@@ -100,7 +100,7 @@ async fn by_topic<'a>(
     for log in sizes {
         pace.step().await;
         let number = log.key.partition;
-        let Some(topic) = image.topics.get(&log.key.topic) else {
+        let Some(topic) = image.visible_topic(log.key.topic) else {
             continue;
         };
         if wanted.is_none_or(|wanted| wanted.contains(&(&*topic.name, number))) {

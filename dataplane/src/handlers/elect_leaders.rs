@@ -154,7 +154,7 @@ async fn elect_everywhere<'a, I: Io>(
 ) -> Result<Vec<Elected<'a>>, Refusal> {
     let answers = ask(services, access, None, unclean).await?;
     let elected = answers.into_iter().filter_map(|((topic, number), answer)| {
-        let topic = image.topics.get(&topic)?;
+        let topic = image.visible_topic(topic)?;
         let result = answer.map_err(Refusal::from);
         Some((&*topic.name, i32::try_from(number).ok()?, result))
     });

@@ -40,7 +40,7 @@ pub(crate) async fn handle<I: Io>(
     let (error_code, error_message) = outcome(&ongoing);
     let image = services.image();
     let partitions = ongoing.iter().flatten().filter_map(|one| {
-        let topic = image.topics.get(&one.topic)?;
+        let topic = image.visible_topic(one.topic)?;
         let number = i32::try_from(one.partition).ok()?;
         let is_wanted = |wanted: &HashSet<_>| wanted.contains(&(&*topic.name, number));
         let listed = wanted.as_ref().is_none_or(is_wanted);

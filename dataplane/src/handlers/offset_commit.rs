@@ -233,9 +233,10 @@ pub(super) fn find<'a>(
     let topic = image
         .topic(name)
         .ok_or(ErrorCode::UnknownTopicOrPartition)?;
-    // The offset may be a position in the log that had the name before.
+    // The offset may be a position in the log that had the name before. Clients would repeat the
+    // commit after a retriable error, some of them even after they have joined again.
     if image.has_pending_succession(topic.id) {
-        return Err(ErrorCode::CoordinatorLoadInProgress);
+        return Err(ErrorCode::UnknownMemberId);
     }
     Ok(topic)
 }

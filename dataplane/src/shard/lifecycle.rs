@@ -184,7 +184,7 @@ async fn open<I: Io>(
     if let Some(route) = shard.partitions.topic_with_id(key.topic)
         && !shard.stopping.get()
     {
-        let config = log_config(&route.config);
+        let config = log_config(&shard, route.id, &route.config);
         if let Some(Held::Open(partition)) = shard.held.borrow().get(&key) {
             partition.set_config(config);
         }
@@ -340,7 +340,7 @@ async fn leave<I: Io>(
         Some(route) => {
             let opening = Held::Opening(None);
             shard.held.borrow_mut().insert(key, opening);
-            let config = log_config(&route.config);
+            let config = log_config(&shard, route.id, &route.config);
             begin_opening(&shard, key, route.name(), config, since, None);
             renew_slot(&shard, key);
         }
@@ -434,7 +434,7 @@ pub(super) async fn reopen_retained<I: Io>(
             image.broker_configs.get(&Some(shard.broker)),
             image.broker_configs.get(&None),
         );
-        log_config(&topic_config(image, topic, &defaults))
+        log_config(shard, topic.id, &topic_config(image, topic, &defaults))
     });
     let record = topic.partitions.get(key.partition as usize);
     let is_replicated = record.is_some_and(|it| it.replicas.len() > 1);
@@ -500,7 +500,12 @@ pub(super) fn is_placed_here<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool
 }
 
 /// The topic's configuration as far as its logs act on it.
-pub(super) fn log_config(config: &TopicConfig) -> LogConfig {
+pub(super) fn log_config<I: Io>(
+    shard: &Shard<I>,
+    topic: TopicId,
+    config: &TopicConfig,
+) -> LogConfig {
+    let has_succession = shard.with_image(|image| image.successions.contains_key(&topic));
     let limit =
         |limit: Option<u64>| limit.map_or(-1, |value| i64::try_from(value).unwrap_or(i64::MAX));
     let (retention_ms, retention_bytes) = match config.tiering {
@@ -523,7 +528,7 @@ pub(super) fn log_config(config: &TopicConfig) -> LogConfig {
         producer_expiration_ms: i64::from(config.producer_expiration_ms),
         compaction: config.compaction,
         is_tiered: config.tiering.is_enabled,
-        is_mirrored: config.origin != Origin::Local,
+        has_fillers: config.origin != Origin::Local || has_succession,
         ..LogConfig::default()
     }
 }

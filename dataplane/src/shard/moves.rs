@@ -311,7 +311,7 @@ async fn adopt<I: Io>(shard: &Rc<Shard<I>>, from: ShardId, adoption: Adoption) -
     assert!(!shard.held.borrow().contains_key(&key), "one owner");
     shard.placement.reassign(key, shard.id, active);
     lifecycle::expect_moved(shard, key, &state);
-    let config = lifecycle::log_config(&route.config);
+    let config = lifecycle::log_config(shard, route.id, &route.config);
     lifecycle::open_moved(shard, key, route.name(), config, Some(state));
     MoveReply::Done
 }

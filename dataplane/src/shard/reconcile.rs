@@ -188,7 +188,7 @@ fn update_remotes<I: Io>(shard: &Shard<I>, topic: &TopicRecord) {
 
 fn take_topic<I: Io>(shard: &Rc<Shard<I>>, topic: &TopicRecord, config: TopicConfig) {
     shard.note_routing_change();
-    let log_config = log_config(&config);
+    let log_config = log_config(shard, topic.id, &config);
     let (metrics, unflushed) = match shard.partitions.topic_with_id(topic.id) {
         Some(known) => {
             standing::count_changes(shard, &known.record, topic);

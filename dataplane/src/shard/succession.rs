@@ -49,6 +49,7 @@ pub(super) fn may_serve<I: Io>(
         return false;
     }
     if let Some(succession) = image.successions.get(&key.topic) {
+        // Partitions that were added later begin in this epoch too.
         let log = partition.log();
         let earlier = log.offset_for_leader_epoch(LeaderEpoch(succession.first_epoch.0 - 1));
         let start = earlier.map_or(log.log_end(), |(_, end)| end);

@@ -89,6 +89,39 @@ fn the_deletions_of_others_do_not_end_the_retention_of_a_topic() {
 }
 
 #[test]
+fn among_many_clients_with_few_deletions_the_oldest_topic_goes() {
+    let mut cluster = with_broker();
+    let topics = Vec::from_iter((0..1_001).map(|it| numbered(&format!("t{it}"), it)));
+    let ids = Vec::from_iter(topics.iter().map(|it| it.id));
+    cluster.run(MetaCommand::CreateTopics(topics));
+    for (number, few) in ids.chunks(10).enumerate() {
+        cluster.run(deletion(few, "", &number.to_string()));
+    }
+    let retained = &cluster.state.image().retained_topics;
+    assert_eq!(
+        ids[..10]
+            .iter()
+            .filter(|it| retained.contains_key(*it))
+            .count(),
+        9
+    );
+}
+
+#[test]
+fn partitions_that_are_added_later_begin_in_the_epoch_of_the_succession() {
+    let mut cluster = with_broker();
+    let (old, live) = created_again(&mut cluster);
+    cluster.run(assignment(old, Some(live)));
+    cluster.run(MetaCommand::CreatePartitions(vec![NewPartitions {
+        topic: old,
+        count: 2,
+        assignment: Vec::new(),
+    }]));
+    let first_epoch = cluster.state.image().successions[&old].first_epoch;
+    assert_eq!(cluster.partition("orders", 1).leader_epoch, first_epoch);
+}
+
+#[test]
 fn a_protection_that_comes_before_a_command_is_applied_refuses_it() {
     let mut cluster = with_broker();
     let (old, live) = created_again(&mut cluster);

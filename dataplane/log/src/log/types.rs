@@ -46,8 +46,9 @@ pub struct LogConfig {
     pub compaction: Option<CompactionConfig>,
     /// The retention limits are the local ones, and apply only below [`super::Log::set_uploaded_end`].
     pub is_tiered: bool,
-    /// A mirror appends or has appended to it, so even the newest batches may be fillers.
-    pub is_mirrored: bool,
+    /// It may have batches without records although it is not compacted: those of a mirror's source,
+    /// or those for the offsets of another log of its name.
+    pub has_fillers: bool,
     /// For opening only: an earlier process had flushed everything before this offset, so a bad batch there is corrupt, not torn.
     pub flushed_before: Offset,
     /// For opening only: an earlier process had this log, so a missing directory means lost records.
@@ -84,7 +85,7 @@ impl Default for LogConfig {
             producer_expiration_ms: 24 * 3_600_000,
             compaction: None,
             is_tiered: false,
-            is_mirrored: false,
+            has_fillers: false,
             flushed_before: Offset(0),
             existed_before: false,
             is_sole_replica: false,

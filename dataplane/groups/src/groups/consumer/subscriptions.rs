@@ -166,7 +166,7 @@ impl Entry {
         default_viewer: Option<&TopicViewer>,
         steps_left: &mut usize,
     ) -> bool {
-        let names = self.subscription.names.iter();
+        let names = self.subscription.names.iter().filter(|it| !is_hidden(it));
         let mut records: Vec<_> = names.filter_map(|name| image.topic(name)).collect();
         self.resolved_at = Some(image.index);
         if let Some(pattern) = &self.pattern {

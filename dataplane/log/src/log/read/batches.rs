@@ -96,7 +96,7 @@ impl<I: Io> Reader<I> {
     /// As [`Reader::read`], for the common case that needs no I/O and no search: the batches are still in the journal's buffers.
     #[inline]
     pub(crate) fn read_staged(&self, from: Offset, bytes_max: usize, bound: Bound) -> Option<Read> {
-        if bound != Bound::LogEnd && self.state.config.get().is_mirrored {
+        if bound != Bound::LogEnd && self.state.config.get().has_fillers {
             return None;
         }
         let offsets = from..self.upper_offset(bound);
@@ -205,7 +205,7 @@ impl<I: Io> Reader<I> {
         let needs_headers = limit - start <= WALKED_BYTES_MAX
             || window.is_from_disk(start)
             || is_consumer
-                && (log.config.get().compaction.is_some() || log.config.get().is_mirrored);
+                && (log.config.get().compaction.is_some() || log.config.get().has_fillers);
         let known = (!needs_headers).then(|| window.known_end(segment, start, limit, upper));
         let mut end = known.flatten().unwrap_or(place.boundary());
         let (mut pace, mut is_emptied) = (Pace::default(), end.position == start);

@@ -277,7 +277,7 @@ fn wanted_bytes<I: Io>(partition: &Partition<I>, read: &PartitionRead) -> usize 
     let is_local = (partition.log_start()..partition.log_end()).contains(&from);
     // Reads skip the empty batches of compacted logs and copies, and may end in a later segment.
     let config = partition.log.config();
-    if !is_local || config.compaction.is_some() || config.is_mirrored {
+    if !is_local || config.compaction.is_some() || config.has_fillers {
         return read.bytes_max.min(READ_BYTES_MAX);
     }
     // The journal may have more.
