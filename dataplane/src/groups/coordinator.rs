@@ -72,6 +72,8 @@ pub struct Coordinator<I: Io> {
     changes: Rc<Changes>,
     lookups: Rc<lookups::Lookups>,
     failure_log: LogLimit,
+    /// Members that were removed for a restored topic, and have sent no heartbeat since.
+    pub(super) unaware: RefCell<BTreeSet<Name>>,
     joins: RefCell<BTreeMap<Ticket, (ShardId, CallId<JoinAnswer>)>>,
     syncs: RefCell<BTreeMap<Ticket, (ShardId, CallId<SyncAnswer>)>>,
     beats: RefCell<BTreeMap<Ticket, (ShardId, CallId<BeatAnswer>)>>,
@@ -113,6 +115,7 @@ impl<I: Io> Coordinator<I> {
             changes: Rc::default(),
             lookups: Rc::default(),
             failure_log: LogLimit::default(),
+            unaware: RefCell::default(),
             joins: RefCell::default(),
             syncs: RefCell::default(),
             beats: RefCell::default(),
@@ -123,6 +126,9 @@ impl<I: Io> Coordinator<I> {
     /// Answers what a shard asks, at once or when other members have come.
     pub(crate) fn serve(self: &Rc<Self>, from: ShardId, question: GroupQuestion) {
         let peers = &self.peers;
+        if !self.unaware.borrow().is_empty() {
+            self.note_aware(&question);
+        }
         match question {
             GroupQuestion::Join(call, name, join) => {
                 let ticket = self.ticket();
@@ -204,6 +210,17 @@ impl<I: Io> Coordinator<I> {
                 self.reset_shares(name, reset, move |result| peers.reply(from, call, result));
             }
         }
+    }
+
+    fn note_aware(&self, question: &GroupQuestion) {
+        let member = match question {
+            GroupQuestion::Join(_, _, join) => &join.member_id,
+            GroupQuestion::Heartbeat(_, _, sender) => &sender.member_id,
+            GroupQuestion::Beat(_, _, beat) => &beat.member_id,
+            GroupQuestion::RosterHeartbeat(_, _, heartbeat) => &heartbeat.member_id,
+            _ => return,
+        };
+        self.unaware.borrow_mut().remove(member);
     }
 
     /// Lets time pass, for as long as the shard runs.

@@ -10,7 +10,7 @@ use crate::io::Io;
 use crate::messages::group::Name;
 use crate::shard::Shard;
 use control_api::calls::ReportSuccession;
-use control_api::groups::StoredMembers;
+use control_api::groups::{StoredGroup, StoredMembers};
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use control_api::message::ControlError;
@@ -22,6 +22,9 @@ use std::rc::Rc;
 
 const POLL_MS: u64 = 25;
 const METADATA_WAIT_MS: u64 = 1_000;
+/// For the next heartbeat of a removed member: twice the longest default interval. One that is
+/// slower gets records from its old position until then, and cannot commit them.
+const HEARTBEAT_WAIT_MS: u64 = 10_000;
 
 /// Runs for as long as the shard does.
 pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>, coordinator: Rc<Coordinator<I>>) {
@@ -74,29 +77,21 @@ async fn remove_members<I: Io>(
         let group = Printable(group);
         tracing::info!(%group, topic = name, "the group rejoins, because its topic was restored");
     }
-    // Outside the classic protocol a member keeps its id when it joins again. There, the epoch that
-    // the removal has given the group shows when it is stored.
-    let mut epochs = BTreeMap::new();
-    while !groups.is_empty() {
-        for group in groups {
-            let name = group.name.clone();
-            let before = epoch(&group.members);
-            let members = Vec::from_iter(old[&name].iter().map(|it| Name::from(&**it)));
-            let after = coordinator.remove_members(group, &members);
-            let after = after.map_err(|_| ControlError::Unavailable)?;
-            if let Some((_, after)) = before.zip(after).filter(|(before, after)| after > before) {
-                epochs.entry(name).or_insert(after);
-            }
-        }
+    let members = BTreeSet::from_iter(old.values().flatten().map(|it| Name::from(&**it)));
+    coordinator
+        .unaware
+        .borrow_mut()
+        .extend(members.iter().cloned());
+    let removed = remove_durably(shard, coordinator, &shards, groups, &old).await;
+    let deadline = shard.io.now().after_ms(HEARTBEAT_WAIT_MS);
+    while removed.is_ok()
+        && shard.io.now() < deadline
+        && !coordinator.unaware.borrow().is_disjoint(&members)
+    {
         (shard.io.sleep_until(shard.io.now().after_ms(POLL_MS))).await;
-        groups = load_pages(&shard.peers, &shards).await?;
-        groups.retain(|group| {
-            let wanted = epochs.get(&group.name).zip(epoch(&group.members));
-            let is_stored = wanted.is_some_and(|(wanted, stored)| stored >= *wanted);
-            let old = old.get(&group.name).filter(|_| !is_stored);
-            old.is_some_and(|old| !old.is_disjoint(&ids(&group.members)))
-        });
     }
+    coordinator.unaware.borrow_mut().clear();
+    removed?;
     let report = SuccessionReport {
         topic,
         index: succession.index,
@@ -113,6 +108,40 @@ async fn remove_members<I: Io>(
         known.is_none_or(|it| !it.coordinator_shards.contains(&shards[0]))
     };
     (shard.metadata.wait_for_image(METADATA_WAIT_MS, is_applied)).await;
+    Ok(())
+}
+
+/// `old` has the ids of each group's members. Returns once none of them is stored as it was.
+async fn remove_durably<I: Io>(
+    shard: &Shard<I>,
+    coordinator: &Rc<Coordinator<I>>,
+    shards: &[u32],
+    mut groups: Vec<StoredGroup>,
+    old: &BTreeMap<String, BTreeSet<String>>,
+) -> Result<(), ControlError> {
+    // Outside the classic protocol a member keeps its id when it joins again. There, the epoch that
+    // the removal has given the group shows when it is stored.
+    let mut epochs = BTreeMap::new();
+    while !groups.is_empty() {
+        for group in groups {
+            let name = group.name.clone();
+            let before = epoch(&group.members);
+            let members = Vec::from_iter(old[&name].iter().map(|it| Name::from(&**it)));
+            let after = coordinator.remove_members(group, &members);
+            let after = after.map_err(|_| ControlError::Unavailable)?;
+            if let Some((_, after)) = before.zip(after).filter(|(before, after)| after > before) {
+                epochs.entry(name).or_insert(after);
+            }
+        }
+        (shard.io.sleep_until(shard.io.now().after_ms(POLL_MS))).await;
+        groups = load_pages(&shard.peers, shards).await?;
+        groups.retain(|group| {
+            let wanted = epochs.get(&group.name).zip(epoch(&group.members));
+            let is_stored = wanted.is_some_and(|(wanted, stored)| stored >= *wanted);
+            let old = old.get(&group.name).filter(|_| !is_stored);
+            old.is_some_and(|old| !old.is_disjoint(&ids(&group.members)))
+        });
+    }
     Ok(())
 }
 

@@ -230,15 +230,7 @@ pub(super) fn find<'a>(
     if !access.may(Operation::Read, ResourceType::Topic, name) {
         return Err(ErrorCode::TopicAuthorizationFailed);
     }
-    let topic = image
-        .topic(name)
-        .ok_or(ErrorCode::UnknownTopicOrPartition)?;
-    // The offset may be a position in the log that had the name before. Clients would repeat the
-    // commit after a retriable error, some of them even after they have joined again.
-    if image.has_pending_succession(topic.id) {
-        return Err(ErrorCode::UnknownMemberId);
-    }
-    Ok(topic)
+    image.topic(name).ok_or(ErrorCode::UnknownTopicOrPartition)
 }
 
 /// One partition's commit, whose times are still to be filled in.

@@ -5,9 +5,10 @@ use crate::groups::changes;
 use crate::groups::consumer::NEVER_STORED;
 use crate::groups::group::Group;
 use crate::io::Io;
-use crate::messages::group::{Change, ChangeAnswer, ChangeRefusal};
+use crate::messages::group::{Change, ChangeAnswer, ChangeRefusal, Commit};
 use control_api::groups::parts::ConsumersUpdate;
 use control_api::groups::{Authority, GroupAction, GroupChange};
+use control_api::image::MetadataImage;
 use control_api::message::ControlError;
 use std::rc::Rc;
 use wire::ErrorCode;
@@ -91,7 +92,10 @@ impl<I: Io> Coordinator<I> {
         }
         let is_in_memory = self.groups.borrow().contains_key(name);
         let allowed = self.step(name, |group, now| match &change {
-            Change::Commit(commit) => group.check_commit(now, commit),
+            Change::Commit(commit) => {
+                group.check_commit(now, commit)?;
+                (self.metadata).with_image(|image| check_topics(image, group, commit))
+            }
             Change::Delete => group.delete(),
             Change::DeleteOffsets(_) => group.check_offset_deletion(),
         });
@@ -156,4 +160,21 @@ impl<I: Io> Coordinator<I> {
         self.decisions.set(number);
         Ok(Authority { epoch, number })
     }
+}
+
+/// While a topic's succession is pending, an offset may be a position in the log that had its name
+/// before. The shard that found the topic may have newer metadata than this one.
+fn check_topics(image: &MetadataImage, group: &Group, commit: &Commit) -> Result<(), ErrorCode> {
+    for offsets in commit.offsets.chunk_by(|one, next| one.topic == next.topic) {
+        let topic = offsets[0].topic;
+        let is_pending = image.has_pending_succession(topic);
+        // These clients would repeat the commit with the epoch that they get when they join again.
+        if is_pending && !matches!(group, Group::Classic(_)) && !group.is_empty() {
+            return Err(ErrorCode::UnknownMemberId);
+        }
+        if is_pending || image.visible_topic(topic).is_none() {
+            return Err(ErrorCode::CoordinatorLoadInProgress);
+        }
+    }
+    Ok(())
 }
