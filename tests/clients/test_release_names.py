@@ -17,6 +17,7 @@ REMOVED = re.compile(
         | \w+\ millrace-bench\ sink\ --(runtime|logs|fresh|followers|mode\ (plain|dsync|memory|send))
         | flag\ scripts/bench\ --(limits|sustained-seconds)
         | \w+\ millrace-controller\ groups
+        | \w+\ millrace\ restore-topic
         # Their successors keep the JSON fields.
         | (command|flag|value|variable)\ millrace-controller
             \ (backup|balancer|brokers|features|losses|quorum|restore|restore-topic|topics)
