@@ -152,6 +152,13 @@ impl Sessions {
         image: &MetadataImage,
         now: Duration,
     ) -> Result<MetaCommand, ControlError> {
+        if image.restore.absent_brokers.contains(&id) {
+            let epoch = BrokerEpoch::default();
+            return Ok(MetaCommand::UnregisterBroker(RegisteredBroker {
+                id,
+                epoch,
+            }));
+        }
         let record = image.brokers.get(&id);
         let record = record.ok_or(ControlError::UnknownBroker)?;
         let session = self.sessions.get(&id);

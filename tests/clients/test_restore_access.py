@@ -22,9 +22,9 @@ def site(tmp_path):
         yield cluster
 
 
-def grant(site, user):
+def grant(site, user, topic="events"):
     output("user", "create", user, "-b", site.bootstrap, stdin=b"a password")
-    output("acl", "create", "--allow-principal", f"User:{user}", "--operation", "read", "--topic", "events", "-b", site.bootstrap)
+    output("acl", "create", "--allow-principal", f"User:{user}", "--operation", "read", "--topic", topic, "-b", site.bootstrap)
 
 
 def wait_for_two_cuts(site):
@@ -34,15 +34,17 @@ def wait_for_two_cuts(site):
 
 def test_a_restore_to_a_time_takes_the_newest_users_and_acls(site, tmp_path):
     site.create_topic("events", 1, [])
+    site.create_topic("reused", 1, [])
     grant(site, "former")
     wait_for_two_cuts(site)
     before = int(time.time() * 1000)
     output("user", "delete", "former", "-b", site.bootstrap)
     output("acl", "delete", "--matching", "--principal", "User:former", "--yes", "-b", site.bootstrap)
     grant(site, "current")
-    grant(site, "other")
+    output("topic", "delete", "reused", "-b", site.bootstrap)
+    grant(site, "next-owner", "reused")
     wait_for_two_cuts(site)
-    assert "2 ACLs, 2 SCRAM users" in site.restore_running("--dry-run", "--at", before).stdout.decode()
+    assert b"topic reused was deleted since" in site.restore_running("--dry-run", "--at", before).stderr
     assert "1 ACLs, 1 SCRAM users" in site.restore_running("--dry-run", "--at", before, "--earlier-access").stdout.decode()
 
     files = tmp_path / "files"
@@ -51,7 +53,7 @@ def test_a_restore_to_a_time_takes_the_newest_users_and_acls(site, tmp_path):
     output("setup", "127.0.0.1", "--plaintext", "--dir", files, "--tiered-store", tmp_path / "store")
     site.erase()
     site.start_empty("controller", "broker")
-    output("--profile", files / "profile.toml", "restore", "--from-bucket", "--at", before, "--no-wait", "--yes")
+    output("--profile", files / "profile.toml", "restore", "--from-bucket", "--at", before, "--allow-new-readers", "--no-wait", "--yes")
     for kind in ("user", "acl"):
         listed = output(kind, "list", "-b", site.bootstrap).decode()
         assert "current" in listed and "former" not in listed, listed
@@ -73,6 +75,10 @@ def test_setup_gives_the_store_to_the_profile_and_to_every_host(tmp_path):
         assert (files / path).with_name("store.keys").read_text() == keys.read_text()
     shown = subprocess.run(["sh", "-c", '. ./variables && echo "$MILLRACE_TIERED_STORE"'], cwd=files / "b", capture_output=True, check=True)
     assert shown.stdout == b"s3://bucket/it's\n"
+
+    (files / "b/store.keys").write_text("rotated")
+    output("setup", "--renew", "--dir", files)
+    assert (files / "b/store.keys").read_text() == "rotated"
 
     # The profile's keys are not used for another store.
     assert "needs either" in error("--profile", files / "profile.toml", "restore", "--from-bucket", "--dry-run", "--tiered-store", "s3://other")

@@ -108,6 +108,9 @@ pub(super) struct BucketArgs {
     /// Take the users and ACLs of the restored time instead of the newest. Access that was revoked since works again
     #[arg(long, requires = "from_bucket")]
     pub(super) earlier_access: bool,
+    /// Restore a deleted topic although the newest ACLs of its name let clients read it that could not before
+    #[arg(long, requires = "from_bucket", conflicts_with = "earlier_access")]
+    pub(super) allow_new_readers: bool,
     /// Take the store at once, without watching for two snapshot intervals whether the old cluster still runs
     #[arg(long, requires = "from_bucket")]
     pub(super) no_wait: bool,

@@ -11,6 +11,7 @@ use control_api::backup::HistoryGap;
 use control_api::client::ControlClient;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
+use control_api::readers::ReaderPolicy;
 use control_api::secret::Secret;
 use controlplane::operator::{self, Answer};
 use controlplane::restore::snapshot::{Restored, Target};
@@ -72,7 +73,11 @@ pub(super) async fn run(
     let access_ms = if args.earlier_access {
         snapshot.taken_ms()
     } else {
-        let adopted = snapshot.adopt_newest_access(&store, secret.as_ref());
+        let policy = ReaderPolicy {
+            allows_new_readers: args.allow_new_readers,
+            ..ReaderPolicy::default()
+        };
+        let adopted = snapshot.adopt_newest_access(&store, secret.as_ref(), policy);
         adopted.await.with_context(failed)?
     };
     let incomplete = snapshot.incomplete_partitions();

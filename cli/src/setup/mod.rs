@@ -130,6 +130,7 @@ fn set_up_hosts(arguments: &Arguments) -> Result<()> {
     let store_values = arguments.store.values()?;
     let root = Directory::create(std::path::absolute(&arguments.dir)?)?;
     let cluster = extend_cluster(&root, known.as_deref(), arguments)?;
+    let has_new_store = !store_values.is_empty();
     let store = store::Store::remember(&root, store_values)?;
     let mut shared = vec![("secret".to_owned(), root.random_text("secret")?)];
     let mut authorities = Vec::new();
@@ -170,11 +171,14 @@ fn set_up_hosts(arguments: &Arguments) -> Result<()> {
         for (kind, authority) in &authorities {
             directory.certify(kind, authority, &[host], arguments.renew)?;
         }
+        let is_new = directory.read("broker.toml")?.is_none();
         // The operator may have edited these.
         for (name, text) in cluster.files_of(index) {
             directory.read_or_create(name, || Ok(text))?;
         }
-        store.install(&root, &directory)?;
+        if is_new || has_new_store {
+            store.install(&root, &directory)?;
+        }
     }
     let text = format!(
         "{} {}:\n{}wrote a directory for each host in {}\ninstall its files in {} on that host, as docs/deploy/linux.md shows\n",

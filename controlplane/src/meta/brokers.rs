@@ -39,7 +39,6 @@ pub(super) fn register(
     }
     if is_other_process {
         balancing::note_registration(change, new.id);
-        super::restored::note_registration(change, new);
         stale_names::forget_fencing(change, new.id);
         // The new process may have other listeners, and publishes them before it is unfenced.
         security::replace_endpoints(change, new.id, &[]);
@@ -58,6 +57,7 @@ pub(super) fn register(
     if let Some(disk) = new.disk
         && change.image.feature_level >= Level::DISKS
     {
+        super::restored::note_disk(change, new.id, disk.id);
         replicas::told_disk(change, new.id, disk, !fenced);
     }
     let cluster_id = change.image.cluster_id.clone();
@@ -132,8 +132,8 @@ pub(super) fn unregister(
     change: &mut Change,
     broker: RegisteredBroker,
 ) -> Result<(), ControlError> {
-    let record = current(change, broker)?;
-    if !record.fenced {
+    let was_absent = super::restored::forget_absence(change, broker.id);
+    if !was_absent && !current(change, broker)?.fenced {
         return Err(ControlError::InvalidRequest(format!(
             "broker {} is not fenced: stop it first",
             broker.id

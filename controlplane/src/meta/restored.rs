@@ -4,11 +4,10 @@
 use super::integrity::Integrity;
 use super::unpublished::Partition;
 use super::{Change, partition, storage_health};
-use control_api::ids::{BrokerId, LeaderEpoch, TopicId};
+use control_api::ids::{BrokerId, DiskId, LeaderEpoch, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage};
 use control_api::partitions::in_sync_needed;
 use control_api::recovery::RecoveryState;
-use control_api::registration::BrokerRegistration;
 use control_api::replica_health::{DiskGeneration, LogPosition};
 use control_api::storage_health::LossCause;
 use control_api::transactions::{Marker, PartitionId};
@@ -35,20 +34,25 @@ pub(super) fn record_unknown_transactions(
 
 /// Restored controllers know no disks. They do know that a former broker had used its own, so a
 /// directory that has never been used counts as an older copy.
-pub(super) fn note_registration(change: &mut Change, new: &BrokerRegistration) {
-    if !change.image.restore.absent_brokers.contains(&new.id) {
-        return;
-    }
-    if let Some(disk) = new.disk.filter(|_| expects_logs(change.image)) {
+pub(super) fn note_disk(change: &mut Change, broker: BrokerId, disk: DiskId) {
+    if forget_absence(change, broker) && expects_logs(change.image) {
         let used = DiskGeneration {
             sequence: 1,
             ..DiskGeneration::default()
         };
-        change.integrity.raise_generation(new.id, disk.id, used);
+        change.integrity.raise_generation(broker, disk, used);
     }
-    let mut restore = change.image.restore.clone();
-    restore.absent_brokers.retain(|id| *id != new.id);
-    change.push(MetadataEvent::RestoreChanged(restore));
+}
+
+/// Returns whether the broker had not come back from a restore.
+pub(super) fn forget_absence(change: &mut Change, broker: BrokerId) -> bool {
+    let was_absent = change.image.restore.absent_brokers.contains(&broker);
+    if was_absent {
+        let mut restore = change.image.restore.clone();
+        restore.absent_brokers.retain(|id| *id != broker);
+        change.push(MetadataEvent::RestoreChanged(restore));
+    }
+    was_absent
 }
 
 /// Whether the first election after a restore finds every acknowledged record, although no holder

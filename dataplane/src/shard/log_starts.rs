@@ -18,7 +18,7 @@ use crate::task::log_limit::LogLimit;
 /// A call that failed is tried again after this long.
 const RETRY_MS: u64 = 100;
 const STORE_LOOK_MS: u64 = 20;
-const STORE_WAIT_MS_MAX: u64 = 5_000;
+const STORE_WAIT_MS_MAX: u64 = 3_000;
 
 pub(super) async fn run<I: Io>(shard: Rc<Shard<I>>) {
     let io = &shard.io;
@@ -82,14 +82,17 @@ fn may_be_missed<I: Io>(shard: &Shard<I>, key: PartitionKey) -> bool {
 }
 
 /// Waits until this broker's disk has every change of the metadata so far. A restore of the
-/// controllers reads that file.
+/// controllers reads that file. The wait is bounded, because DeleteRecords must work on a full disk.
 async fn await_stored_image<I: Io>(shard: &Shard<I>) -> Result<(), ControlError> {
     let index = shard.peers.call_controller(MetadataIndex).await?;
     let io = &shard.io;
     let deadline = io.now().after_ms(STORE_WAIT_MS_MAX);
     while shard.metadata.stored_index() < index {
         if io.now() >= deadline {
-            return Err(ControlError::Unavailable);
+            tracing::warn!(
+                "cannot store the metadata with a new log start yet; a restore of the controllers now could bring back deleted records"
+            );
+            break;
         }
         io.sleep_until(io.now().after_ms(STORE_LOOK_MS)).await;
     }

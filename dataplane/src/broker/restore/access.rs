@@ -2,6 +2,7 @@
 //! are from. Older ones would bring back the access that was revoked after an incident.
 
 use anyhow::bail;
+use control_api::readers::{ReaderPolicy, Readers};
 use control_api::secret::Secret;
 
 use super::{Snapshot, claim_sequences, get, is_lost};
@@ -10,10 +11,14 @@ use crate::log::remote::snapshot::{StoredClaim, StoredImage, claim_name};
 
 impl Snapshot {
     /// Returns the time of those users and ACLs. Without a secret, it leaves the users out.
+    ///
+    /// The ACLs of a name may by now be those of its next owner. So it fails if the records of a
+    /// topic that has lost its name since would get new readers, unless `policy` allows that.
     pub async fn adopt_newest_access(
         &mut self,
         store: &dyn ObjectStore,
         secret: Option<&Secret>,
+        policy: ReaderPolicy,
     ) -> anyhow::Result<i64> {
         let cluster = &self.image.cluster_id;
         let mut newest: Option<(i64, StoredImage)> = None;
@@ -33,6 +38,18 @@ impl Snapshot {
         let Some((taken_ms, mut stored)) = newest else {
             bail!("no snapshot of cluster {cluster} is intact");
         };
+        for topic in self.image.topics.values() {
+            let newest = &stored.image;
+            if newest.topic_ids.get(&topic.name) != Some(&topic.id)
+                && Readers::of_topic(newest, topic.id).is_some()
+                && policy.check(newest, topic.id, &topic.name).is_err()
+            {
+                bail!(
+                    "topic {} was deleted since, and the newest ACLs of its name let clients read it that could not before; add --earlier-access or --allow-new-readers",
+                    topic.name
+                );
+            }
+        }
         if let Some(secret) = secret {
             stored.decrypt_users(secret)?;
         }

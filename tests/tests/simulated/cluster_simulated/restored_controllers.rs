@@ -1,6 +1,6 @@
 //! What a restore of the controllers keeps, and the topics that are created while brokers are away.
 
-use control_api::calls::{CreateTopics, PurgeTopics};
+use control_api::calls::{CreateTopics, PurgeTopics, UnregisterBroker};
 use control_api::cordon::CORDONED_LOG_DIRS;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::message::{ConfigResource, NewTopic};
@@ -154,4 +154,19 @@ fn a_topic_from_just_after_a_restore_gets_its_replicas_as_the_brokers_return() {
     controller_restore::restore(&rig.cluster, None);
     rig.start(3);
     wait_for_shape(&rig, 3, 2);
+}
+
+#[test]
+fn a_broker_that_never_returns_after_a_restore_can_be_removed() {
+    let mut rig = Rig::new(1, "1");
+    rig.kill(3);
+    rig.cluster.pass(2_000);
+    controller_restore::restore(&rig.cluster, None);
+    rig.cluster.pass(5_000);
+    let broker = BrokerId(3);
+    committed::call(&rig.cluster, UnregisterBroker { broker }).unwrap();
+    create_with_defaults(&rig);
+    let control = rig.cluster.control.borrow();
+    assert_eq!(control.image().restore.absent_brokers, []);
+    assert!(control.image().wanted_factors.is_empty());
 }
