@@ -60,7 +60,8 @@ pub(super) fn response() -> Response {
             down_ms: Some(4_000),
         }],
         moving: vec![moving(None)],
-        proposed: MoveReason::ALL.map(Some).map(moving).to_vec(),
+        // The reasons of feature level 10.
+        proposed: MoveReason::ALL.map(Some).map(moving)[..6].to_vec(),
         blocked: vec![BlockedMove {
             topic: TOPIC,
             partition: 4,
