@@ -15,6 +15,7 @@ pub(super) struct Listed {
     pub(super) address: String,
     bytes: u64,
     pub(super) complete_partitions: BTreeSet<i32>,
+    awaited_partitions: BTreeSet<i32>,
 }
 
 impl Listed {
@@ -22,10 +23,9 @@ impl Listed {
         self.topic.name == name_or_id || self.topic.id == name_or_id
     }
 
-    /// Those that not even a broker which is down may have.
+    /// Those that not even a broker which is down or starting may have.
     pub(super) fn erased_partitions(&self) -> usize {
-        let awaited = self.topic.awaited_partitions.iter();
-        let awaited = awaited.filter(|it| !self.complete_partitions.contains(it));
+        let awaited = (self.awaited_partitions).difference(&self.complete_partitions);
         self.incomplete_partitions().saturating_sub(awaited.count())
     }
 
@@ -47,9 +47,11 @@ pub(super) async fn read_all(client: &mut Client) -> Result<Vec<Listed>> {
                     address: address.clone(),
                     bytes: 0,
                     complete_partitions: BTreeSet::new(),
+                    awaited_partitions: BTreeSet::new(),
                 });
                 listed.bytes = listed.bytes.saturating_add(topic.bytes);
                 listed.complete_partitions.extend(topic.complete_partitions);
+                listed.awaited_partitions.extend(topic.awaited_partitions);
             }
         }
         Ok(all.into_values().collect())

@@ -31,14 +31,14 @@ impl<B: Backend> Handler<AssignName> for Handlers<B> {
             let Some((topic, succession)) = state.preview_succession(&checked)? else {
                 return Ok(());
             };
-            let groups = offsets.groups_without_offsets(topic, |members| {
+            let groups = offsets.groups_without_offsets(&topic, |members| {
                 has_old_positions(members, state.image(), &checked.name, &succession)
             });
-            refuse_groups(&groups, "they have no offsets there", "")?;
+            refuse_groups(&groups, "they have no offset on some of its partitions", "")?;
             let reason = "their consumers assign partitions to themselves";
             // A loaded replacement is a part of the log that these consumers have read.
             if !state.image().topics.contains_key(&checked.topic) {
-                let groups = offsets.groups_ahead_without_members(topic, &succession.predecessors);
+                let groups = offsets.groups_ahead_without_members(topic.id, &succession.predecessors);
                 let then = ", and then delete their offsets of the live topic, or purge the later deleted one";
                 refuse_groups(&groups, reason, then)?;
             }

@@ -314,12 +314,12 @@ impl MetaState {
     pub(crate) fn preview_succession(
         &self,
         wanted: &NameAssignment,
-    ) -> Result<Option<(TopicId, Succession)>, ControlError> {
+    ) -> Result<Option<(TopicRecord, Succession)>, ControlError> {
         let mut copy = self.clone();
         let mut at = self.image.position();
         at.index += 1;
-        let topic = assign_name(&mut copy.begin_change(at), wanted, 0)?.id;
-        let begun = copy.image.successions.get(&topic);
+        let topic = assign_name(&mut copy.begin_change(at), wanted, 0)?;
+        let begun = copy.image.successions.get(&topic.id);
         Ok(begun
             .filter(|it| it.index == at.index)
             .map(|it| (topic, it.clone())))

@@ -4,17 +4,20 @@ use super::committed::Committed;
 use super::{ConsumerGroup, OffsetsState};
 use control_api::groups::StoredMembers;
 use control_api::ids::TopicId;
+use control_api::image::TopicRecord;
 
 impl OffsetsState {
-    /// The groups whose members `read` the name, but that have no offset on `topic` to rejoin at.
+    /// The groups whose members `read` the name, but that lack an offset on a partition of `topic`.
+    /// They would follow `auto.offset.reset` there, and with `latest` skip new records.
     pub(crate) fn groups_without_offsets(
         &self,
-        topic: TopicId,
+        topic: &TopicRecord,
         read: impl Fn(&StoredMembers) -> bool,
     ) -> Vec<String> {
         self.find_groups(|group| {
-            let mut offsets = group.offsets.range((topic, 0)..=(topic, u32::MAX));
-            offsets.next().is_none() && group.completed.as_ref().is_some_and(|it| read(&it.members))
+            let offsets = group.offsets.range((topic.id, 0)..=(topic.id, u32::MAX));
+            offsets.count() < topic.partitions.len()
+                && group.completed.as_ref().is_some_and(|it| read(&it.members))
         })
     }
 

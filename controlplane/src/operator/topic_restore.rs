@@ -83,12 +83,17 @@ pub async fn restore_topic_at(
             it.at_ms == Some(request.at_ms) && sources.iter().any(|source| source.id == it.source)
         })
     };
-    // The command was interrupted after its last change. Later, a repetition is a new restore.
-    if let Some(topic) = image.topic(name).filter(|_| is_replacement)
-        && image.has_pending_succession(topic.id)
+    // A repetition after the last change would take the records that were written since.
+    if let Some(topic) = image.topic(name).filter(|_| is_replacement && may_replace)
         && (image.backup.loads.get(&topic.id)).is_some_and(|it| it.at_ms == Some(request.at_ms))
     {
-        bail!("it is restored already, but does not serve yet; see `millrace status`");
+        ensure!(
+            !image.has_pending_succession(topic.id),
+            "it is restored already, but does not serve yet; see `millrace status`"
+        );
+        bail!(
+            "it is restored to this time already; to replace it once more, add a millisecond to --at"
+        );
     }
     let begun = image.topic(&loading_name).filter(|it| is_own(it.id));
     let time = format_time(request.at_ms);

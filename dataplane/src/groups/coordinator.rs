@@ -15,6 +15,7 @@ use super::changes::Changes;
 use super::classic::{self, ClassicGroup, GroupConfig, NEVER};
 use super::consumer::{self, ConsumerConfig, ConsumerGroup, Migration};
 use super::group::{Effect, Group};
+use super::removed_members::RemovedMembers;
 use super::roster::RosterGroup;
 use super::stored;
 use crate::coordination::ownership;
@@ -72,8 +73,7 @@ pub struct Coordinator<I: Io> {
     changes: Rc<Changes>,
     lookups: Rc<lookups::Lookups>,
     failure_log: LogLimit,
-    /// Members that were removed for a restored topic, and have sent no heartbeat since.
-    pub(super) unaware: RefCell<BTreeSet<Name>>,
+    pub(super) removed: RefCell<RemovedMembers>,
     joins: RefCell<BTreeMap<Ticket, (ShardId, CallId<JoinAnswer>)>>,
     syncs: RefCell<BTreeMap<Ticket, (ShardId, CallId<SyncAnswer>)>>,
     beats: RefCell<BTreeMap<Ticket, (ShardId, CallId<BeatAnswer>)>>,
@@ -115,7 +115,7 @@ impl<I: Io> Coordinator<I> {
             changes: Rc::default(),
             lookups: Rc::default(),
             failure_log: LogLimit::default(),
-            unaware: RefCell::default(),
+            removed: RefCell::default(),
             joins: RefCell::default(),
             syncs: RefCell::default(),
             beats: RefCell::default(),
@@ -126,9 +126,7 @@ impl<I: Io> Coordinator<I> {
     /// Answers what a shard asks, at once or when other members have come.
     pub(crate) fn serve(self: &Rc<Self>, from: ShardId, question: GroupQuestion) {
         let peers = &self.peers;
-        if !self.unaware.borrow().is_empty() {
-            self.note_aware(&question);
-        }
+        self.removed.borrow_mut().note_heartbeat(&question);
         match question {
             GroupQuestion::Join(call, name, join) => {
                 let ticket = self.ticket();
@@ -190,7 +188,7 @@ impl<I: Io> Coordinator<I> {
                 self.depart(&name, (from, call), &departure);
             }
             GroupQuestion::CheckReader(call, name, sender) => {
-                self.check_reader(&name, (from, call), &sender);
+                self.check_reader(&name, (from, call), sender.as_ref());
             }
             GroupQuestion::DescribeConsumers(call, names) => {
                 peers.reply(from, call, self.describe_consumers(&names));
@@ -210,17 +208,6 @@ impl<I: Io> Coordinator<I> {
                 self.reset_shares(name, reset, move |result| peers.reply(from, call, result));
             }
         }
-    }
-
-    fn note_aware(&self, question: &GroupQuestion) {
-        let member = match question {
-            GroupQuestion::Join(_, _, join) => &join.member_id,
-            GroupQuestion::Heartbeat(_, _, sender) => &sender.member_id,
-            GroupQuestion::Beat(_, _, beat) => &beat.member_id,
-            GroupQuestion::RosterHeartbeat(_, _, heartbeat) => &heartbeat.member_id,
-            _ => return,
-        };
-        self.unaware.borrow_mut().remove(member);
     }
 
     /// Lets time pass, for as long as the shard runs.

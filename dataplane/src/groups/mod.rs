@@ -9,6 +9,7 @@ mod fair_queue;
 pub(crate) mod log_ends;
 pub(crate) mod offsets_topic;
 pub(crate) mod rejoins;
+mod removed_members;
 mod request_size;
 
 pub use dataplane_groups::groups::*;

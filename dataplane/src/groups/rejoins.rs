@@ -73,24 +73,23 @@ async fn remove_members<I: Io>(
     let mut groups = load_pages(&shard.peers, &shards).await?;
     groups.retain(|it| has_old_positions(&it.members, image, name, succession));
     let old = BTreeMap::from_iter(groups.iter().map(|it| (it.name.clone(), ids(&it.members))));
-    for group in old.keys() {
+    for (group, members) in &old {
+        let mut removed = coordinator.removed.borrow_mut();
+        for member in members {
+            removed.add(shard.io.now(), group, Name::from(&**member));
+        }
         let group = Printable(group);
         tracing::info!(%group, topic = name, "the group rejoins, because its topic was restored");
     }
-    let members = BTreeSet::from_iter(old.values().flatten().map(|it| Name::from(&**it)));
-    coordinator
-        .unaware
-        .borrow_mut()
-        .extend(members.iter().cloned());
     let removed = remove_durably(shard, coordinator, &shards, groups, &old).await;
     let deadline = shard.io.now().after_ms(HEARTBEAT_WAIT_MS);
     while removed.is_ok()
         && shard.io.now() < deadline
-        && !coordinator.unaware.borrow().is_disjoint(&members)
+        && !coordinator.removed.borrow().are_all_aware()
     {
         (shard.io.sleep_until(shard.io.now().after_ms(POLL_MS))).await;
     }
-    coordinator.unaware.borrow_mut().clear();
+    coordinator.removed.borrow_mut().prune(shard.io.now());
     removed?;
     let report = SuccessionReport {
         topic,

@@ -82,15 +82,17 @@ fn describe_retention(
         };
     };
     let partitions = &retained.record.partitions;
+    let is_listing = !retained_replicas.is_complete();
     let mut complete_partitions = retained_replicas.partitions(id);
     complete_partitions.retain(|number| {
         let record = partitions.get(*number as usize);
         record.is_some_and(|it| it.in_sync.contains(&broker))
     });
     let is_down = |id: &BrokerId| image.brokers.get(id).is_some_and(|it| it.fenced);
+    let is_awaited = |id: &BrokerId| is_down(id) || is_listing && *id == broker;
     let awaited = (0..)
         .zip(partitions)
-        .filter(|(_, it)| it.in_sync.iter().any(is_down));
+        .filter(|(_, it)| it.in_sync.iter().any(is_awaited));
     let holder = image.topic_ids.get(&retained.record.name);
     let succession = holder.and_then(|it| image.successions.get(it));
     let history = image.backup.restorable().and_then(|it| it.history);

@@ -259,13 +259,16 @@ async fn fetch<I: Io>(
     pace: &mut Pace,
 ) -> Result<StableOffsets, ErrorCode> {
     check_coordinator(image, services.broker, wanted.group)?;
-    if let Some(reader) = &wanted.reader {
-        let question = |call, group| GroupQuestion::CheckReader(call, group, reader.clone());
+    let (group, which) = (wanted.group, selection(image, wanted, pace).await);
+    let is_restored = |(topic, _): &PartitionId| image.successions.contains_key(topic);
+    let names_restored =
+        matches!(&which, OffsetSelection::Partitions(all) if all.iter().any(is_restored));
+    if wanted.reader.is_some() || names_restored {
+        let question = |call, group| GroupQuestion::CheckReader(call, group, wanted.reader.clone());
         let may_know: Result<(), ErrorCode> =
             ask_coordinator(services, wanted.group, question).await?;
         may_know?;
     }
-    let (group, which) = (wanted.group, selection(image, wanted, pace).await);
     if require_stable {
         return fetch_stable(services, group, which, pace).await;
     }

@@ -488,6 +488,7 @@ pub(super) async fn review_directories<I: Io>(shard: Rc<Shard<I>>) {
             leave_closed(&shard, found.key, found.directory, fate).await;
         }
     }
+    shard.placement.retained.note_listed(shard.id);
 }
 
 /// Whether the metadata gives this shard a replica of the partition.

@@ -77,7 +77,7 @@ impl Placement {
                 lane_counts: vec![0; shards],
             })),
             moves: Arc::new(AssertUnwindSafe(MoveState::new(shards))),
-            retained: Arc::default(),
+            retained: Arc::new(RetainedReplicas::new(shards)),
             wiped: Arc::default(),
         }
     }

@@ -5,10 +5,14 @@ use crate::partition::placement::routes::{PartitionKey, ShardId};
 use control_api::ids::TopicId;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-#[derive(Default)]
-pub(crate) struct RetainedReplicas(Mutex<BTreeMap<TopicId, RetainedFiles>>);
+pub(crate) struct RetainedReplicas {
+    topics: Mutex<BTreeMap<TopicId, RetainedFiles>>,
+    /// By shard, whether it has added what an earlier process left.
+    are_listed: Vec<AtomicBool>,
+}
 
 struct RetainedFiles {
     /// That of the topic.
@@ -26,6 +30,22 @@ struct Replica {
 }
 
 impl RetainedReplicas {
+    pub(super) fn new(shards: usize) -> RetainedReplicas {
+        RetainedReplicas {
+            topics: Mutex::default(),
+            are_listed: Vec::from_iter((0..shards).map(|_| AtomicBool::new(false))),
+        }
+    }
+
+    pub(super) fn note_listed(&self, shard: ShardId) {
+        self.are_listed[shard.0].store(true, Ordering::Release);
+    }
+
+    /// Whether a replica that is not in the list is not on the disk either.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.are_listed.iter().all(|it| it.load(Ordering::Acquire))
+    }
+
     /// Adds a replica, or corrects its size. `directory` is that of the partition.
     pub(super) fn insert(
         &self,
@@ -107,6 +127,6 @@ impl RetainedReplicas {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<TopicId, RetainedFiles>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.topics.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

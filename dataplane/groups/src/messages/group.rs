@@ -26,8 +26,9 @@ pub enum GroupQuestion {
     /// The next four are for the consumer protocol.
     Beat(CallId<BeatAnswer>, String, Box<Beat>),
     Depart(CallId<BeatAnswer>, String, Departure),
-    /// Whether the sender may know what the group has committed.
-    CheckReader(CallId<GroupAnswer>, String, Sender),
+    /// Whether the sender may know what the group has committed. Without one, it only tells the
+    /// coordinator that the group's offsets are fetched.
+    CheckReader(CallId<GroupAnswer>, String, Option<Sender>),
     DescribeConsumers(CallId<ConsumerDescriptions>, Vec<String>),
     /// The next three are for share groups and Streams groups.
     RosterHeartbeat(CallId<RosterAnswer>, String, Box<Heartbeat>),

@@ -67,10 +67,14 @@ impl<I: Io> Coordinator<I> {
         &self,
         name: &str,
         (from, call): (ShardId, CallId<GroupAnswer>),
-        sender: &Sender,
+        sender: Option<&Sender>,
     ) {
         let peers = self.peers.clone();
         let reply = move |result| peers.reply(from, call, result);
+        let Some(sender) = sender else {
+            self.removed.borrow_mut().note_offset_fetch(name, None);
+            return reply(Ok(()));
+        };
         if self.is_unloaded(name) {
             return self.check_unknown_reader(name, reply);
         }
@@ -79,7 +83,11 @@ impl<I: Io> Coordinator<I> {
             Some(Group::Roster(roster)) => roster.check_reader(sender),
             Some(Group::Classic(_)) | None => Ok(()),
         };
-        reply(self.epoch(name).and_then(check));
+        let result = self.epoch(name).and_then(check);
+        if result.is_ok() {
+            (self.removed.borrow_mut()).note_offset_fetch(name, Some(&sender.member_id));
+        }
+        reply(result);
     }
 
     /// A group that is not in memory is described as empty, at the epoch from which it would continue. The caller checks that it exists.

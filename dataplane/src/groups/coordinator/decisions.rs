@@ -94,7 +94,9 @@ impl<I: Io> Coordinator<I> {
         let allowed = self.step(name, |group, now| match &change {
             Change::Commit(commit) => {
                 group.check_commit(now, commit)?;
-                (self.metadata).with_image(|image| check_topics(image, group, commit))
+                let member = &commit.sender.member_id;
+                let is_stale = self.removed.borrow().has_old_positions(now, name, member);
+                (self.metadata).with_image(|image| check_topics(image, group, commit, is_stale))
             }
             Change::Delete => group.delete(),
             Change::DeleteOffsets(_) => group.check_offset_deletion(),
@@ -162,14 +164,20 @@ impl<I: Io> Coordinator<I> {
     }
 }
 
-/// While a topic's succession is pending, an offset may be a position in the log that had its name
-/// before. The shard that found the topic may have newer metadata than this one.
-fn check_topics(image: &MetadataImage, group: &Group, commit: &Commit) -> Result<(), ErrorCode> {
+/// While a topic's succession is pending or the member `is_stale`, an offset may be a position in
+/// the log that had the name before. The shard that found the topic may have newer metadata.
+fn check_topics(
+    image: &MetadataImage,
+    group: &Group,
+    commit: &Commit,
+    is_stale: bool,
+) -> Result<(), ErrorCode> {
     for offsets in commit.offsets.chunk_by(|one, next| one.topic == next.topic) {
         let topic = offsets[0].topic;
         let is_pending = image.has_pending_succession(topic);
+        let may_be_old = is_pending || is_stale && image.successions.contains_key(&topic);
         // These clients would repeat the commit with the epoch that they get when they join again.
-        if is_pending && !matches!(group, Group::Classic(_)) && !group.is_empty() {
+        if may_be_old && !matches!(group, Group::Classic(_)) && !group.is_empty() {
             return Err(ErrorCode::UnknownMemberId);
         }
         if is_pending || image.visible_topic(topic).is_none() {
