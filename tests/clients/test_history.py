@@ -184,7 +184,7 @@ def test_a_replacement_is_throttled_can_be_repeated_and_keeps_its_name_from_a_pr
     with consumer(site, "uncommitted") as member:
         member.subscribe(["prices"])
         wait_until(lambda: member.poll(0.2) or member.assignment(), "the assignment")
-        assert "no offsets there: uncommitted." in refusal(restore(site, "prices", before, "--replace", "--yes"))
+        assert "no offset on some of its partitions: uncommitted." in refusal(restore(site, "prices", before, "--replace", "--yes"))
     assert "restoring" not in output("group", "describe", "billing", "-b", site.bootstrap).decode()
     commit(site, "late", "prices", 15)
     commit(site, "later", "prices", 25)
@@ -203,6 +203,7 @@ def test_a_replacement_is_throttled_can_be_repeated_and_keeps_its_name_from_a_pr
     assert site.produce("prices", [30], 2) == [30, 30]
     configs = [it for it in topic_command(site, "config", "prices", "--export").splitlines() if not it.startswith("#")]
     assert configs == ["deletion.protection=true", "max.message.bytes=777777"]
+    assert "restored to this time already" in refusal(restore(site, "prices", before, "--replace", "--yes"))
 
     # The replaced topic also survives the loss of a broker.
     site.kill("broker", 3)

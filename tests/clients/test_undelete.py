@@ -11,9 +11,11 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 
 from cluster import running_cluster, wait_until
 from millrace_command import SECONDS_MAX, error, output, result, run
+from test_cluster_operations import ask_coordinator, commit
 
 # A producer would create its deleted topic again.
 NO_CREATION = {"allow.auto.create.topics": False}
+UNKNOWN_MEMBER_ID = 25
 RECORDS = b"".join(b"key-%d\tvalue-%d\n" % (number, number) for number in range(500))
 
 
@@ -185,6 +187,45 @@ def test_running_clients_follow_a_name_back_to_its_deleted_topic(cluster, topic,
     read_until(b"unread-89")
     member.close()
     assert seen.count(b"read-9") == 1
+
+
+def join_without_polling(cluster, topic):
+    """Returns the member's epoch. The group has the topic's name."""
+    join = {"member_id": "slow", "rebalance_timeout_ms": 60_000, "subscribed_topic_names": [topic], "topic_partitions": []}
+
+    def assigned_epoch():
+        joined = ask_coordinator(cluster, topic, "ConsumerGroupHeartbeat", 1, **join)
+        return joined["assignment"] and joined["assignment"]["topic_partitions"] and joined["member_epoch"]
+
+    return wait_until(assigned_epoch, "the assignment")
+
+
+def test_a_member_that_rejoins_in_the_background_commits_only_after_it_has_fetched_its_offsets(cluster, topic):
+    fill(topic)
+    commit(cluster, topic, topic, [1, 1, 1, 1])
+    output("topic", "delete", topic)
+    fill(topic)
+    join_without_polling(cluster, topic)
+    output("topic", "undelete", topic, "--replace", "--yes")
+    epoch = join_without_polling(cluster, topic)
+
+    def commit_error():
+        topics = [{"name": topic, "partitions": [{"partition_index": 0, "committed_offset": 50}]}]
+        response = ask_coordinator(cluster, topic, "OffsetCommit", 9, member_id="slow", generation_id_or_member_epoch=epoch, topics=topics)
+        return response["topics"][0]["partitions"][0]["error_code"]
+
+    assert commit_error() == UNKNOWN_MEMBER_ID
+    ask_coordinator(cluster, topic, "OffsetFetch", 7, topics=[{"name": topic, "partition_indexes": [0]}])
+    assert commit_error() == 0
+
+
+def test_a_running_group_that_lacks_an_offset_on_one_partition_is_named(cluster, topic):
+    fill(topic)
+    commit(cluster, topic, topic, [1, 1, 1])
+    output("topic", "delete", topic)
+    fill(topic)
+    join_without_polling(cluster, topic)
+    assert f"no offset on some of its partitions: {topic}." in error("topic", "undelete", topic, "--replace", "--yes")
 
 
 def test_a_replacement_aborts_open_transactions_and_names_a_group_that_cannot_rejoin(cluster, topic):
