@@ -89,7 +89,10 @@ pub(super) fn inject(
 fn stored_images(cluster: &Cluster) -> Vec<(&'static Path, MetadataImage)> {
     let files = cluster.brokers();
     let files = files.filter_map(|id| cluster.simulation.file_bytes(&host(id), IMAGE));
-    Vec::from_iter(files.map(|bytes| (Path::new(IMAGE), decode_image(&bytes).unwrap())))
+    let images = files.map(|bytes| decode_image(&bytes).unwrap());
+    // The command refuses the file of a broker that has never joined.
+    let joined = images.filter(|it| !it.cluster_id.is_empty());
+    Vec::from_iter(joined.map(|it| (Path::new(IMAGE), it)))
 }
 
 fn newest_image(cluster: &Cluster) -> Option<MetadataImage> {
