@@ -26,15 +26,17 @@ use crate::cluster::{Cluster, backup, committed, host, topics, transactional};
 use crate::sim::{CrashKind, SimOptions};
 
 const PURGES: usize = 2;
-const STEP_MS: u64 = 250;
+const STEP_MS: u64 = 500;
+/// Clients work for this part of each step, which keeps a history cheap.
+const WORK_MS: u64 = 60;
 /// Of each topic's records before its purge.
 const WRITING_MS: u64 = 4_000;
 /// Far longer than the interval of the backup.
 const OUTAGE_MS: u64 = 12_000;
-/// After a purge, brokers crash for so long, in one step of so many.
-const CRASHES_MS: u64 = 15_000;
-const CRASHES_ONE_IN: u64 = 12;
-const PATIENCE_MS: u64 = 300_000;
+/// After a purge, the store is faulty and brokers crash for so long, in one step of so many.
+const FAULTS_MS: u64 = 20_000;
+const CRASHES_ONE_IN: u64 = 10;
+const PATIENCE_MS: u64 = 90_000;
 
 struct Run {
     cluster: Cluster,
@@ -136,7 +138,6 @@ impl Run {
             cluster.pass(STEP_MS);
         }
         backup::wait_for_recovery_point(&cluster, cluster.clients.wall_clock_ms());
-        cluster.bucket.as_ref().unwrap().is_faulty.set(true);
         work.start(cluster.customer(), workload::produce);
         work.start(cluster.customer(), workload::consume);
         transactional::workload::start(&cluster, &work);
@@ -155,7 +156,10 @@ impl Run {
     fn pass(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(STEP_MS) {
             self.timeline.note(&self.cluster, &self.work);
-            self.cluster.pass(STEP_MS);
+            self.work.rest(false);
+            self.cluster.pass(WORK_MS);
+            self.work.rest(true);
+            self.cluster.pass(STEP_MS - WORK_MS);
         }
     }
 
@@ -199,7 +203,7 @@ impl Run {
 
     /// Checks the store and each broker at the moment when it reports the purge as finished.
     fn await_purge(&mut self, topics: &[TopicId], values: &RefCell<Values>) {
-        let calm_from = self.cluster.clients.now().after_ms(CRASHES_MS);
+        let calm_from = self.cluster.clients.now().after_ms(FAULTS_MS);
         let deadline = calm_from.after_ms(PATIENCE_MS);
         let mut brokers = BTreeSet::from_iter(self.cluster.brokers());
         let mut awaits_store = true;
@@ -211,6 +215,7 @@ impl Run {
             );
             self.pass(STEP_MS);
             let cluster = &mut self.cluster;
+            (cluster.bucket.as_ref().unwrap().is_faulty).set(now < calm_from);
             let values = values.borrow();
             for broker in brokers.extract_if(.., |it| has_finished(cluster, *it, topics)) {
                 let found = values.find_on(cluster, broker);
@@ -229,7 +234,7 @@ impl Run {
                     "the store keeps purged records in {found:?}"
                 );
             }
-            start_some(cluster, 6);
+            start_some(cluster, 4);
             let are_all_running = cluster.brokers().all(|id| cluster.is_in_service(id));
             if now < calm_from && are_all_running && cluster.draw(CRASHES_ONE_IN) == 0 {
                 let broker = cluster.pick(cluster.brokers().collect()).unwrap();
@@ -248,8 +253,8 @@ impl Run {
 
     fn finish(&mut self, times: &[i64], outage_ms: i64) {
         let cluster = &self.cluster;
-        cluster.bucket.as_ref().unwrap().is_faulty.set(false);
         self.work.stop.set(true);
+        self.work.rest(false);
         backup::wait_for_recovery_point(cluster, self.now_ms());
         let mut customer = cluster.customer();
         let places = self.work.records.places();
