@@ -5,7 +5,7 @@ use crate::output::{self, Format, counted};
 use anyhow::{Context, Result, ensure};
 use control_api::ids::TopicId;
 use controlplane::operator::{Table, format_time};
-use kafka_client::clock::now;
+use kafka_client::clock::{now, wall_clock_ms};
 use kafka_client::error::is_retriable;
 use kafka_client::purges::{PurgeState, Stage};
 use kafka_client::{Client, retry};
@@ -293,6 +293,9 @@ impl Remains {
         let stopped =
             (self.stopped.iter()).map(|id| format!("on broker {id}, until it runs again"));
         let store = self.store_until_ms.map(|ms| {
+            if ms < wall_clock_ms() {
+                return "in the object store, until it is erased there, which is late; see `millrace status`".to_owned();
+            }
             let time = format_time(ms - ms % 1_000);
             format!("in the object store, until about {time} if the store is available")
         });

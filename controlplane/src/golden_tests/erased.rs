@@ -4,11 +4,11 @@ use super::files::golden;
 use super::values::{TOPIC, meta_state};
 use crate::command::MetaCommand;
 use crate::meta::MetaState;
-use control_api::backup::BackupChange;
+use control_api::backup::{BackupChange, TopicLoad, replacement_name};
 use control_api::codec;
 use control_api::erased::{ErasedTopic, ErasureStage};
 use control_api::ids::{Position, TopicId};
-use control_api::image::MetadataEvent;
+use control_api::image::{MetadataEvent, TopicRecord};
 use control_api::level::Level;
 use control_api::retained::Purge;
 
@@ -77,4 +77,50 @@ fn a_purge_covers_earlier_topics_of_its_name_and_outlasts_other_deletions() {
     state.apply(at(1_000), &deletion);
     let known = [TOPIC, id(1), id(2), id(3)].map(|it| state.image().knows_topic(it));
     assert_eq!(known, [true, true, false, true]);
+}
+
+#[test]
+fn a_purge_erases_unfinished_restores_but_no_copy_that_clients_can_use() {
+    let mut image = meta_state().image().clone();
+    image.feature_level = Level::GUARDED_RESTORES;
+    let source = image.topics[&TOPIC].clone();
+    let cancelled = TopicId([0xf0; 16]);
+    let hidden = replacement_name(&source.name);
+    (image.erased_topics).insert(cancelled, erased(&hidden, ErasureStage::Expired, 70));
+    let loads = [("loading", false), (&*hidden, true), ("interrupted", true)];
+    let ids = [0xf1, 0xf2, 0xf3].map(|byte| TopicId([byte; 16]));
+    for (id, (name, is_finished)) in ids.into_iter().zip(loads) {
+        let record = TopicRecord {
+            id,
+            name: name.to_owned(),
+            ..source.clone()
+        };
+        image.apply(image.position(), &[MetadataEvent::TopicCreated(record)]);
+        let load = TopicLoad {
+            source: TOPIC,
+            partitions: None,
+            at_ms: Some(1),
+            plan: None,
+            loaded_partitions: 0,
+            is_finished,
+            is_completed: false,
+        };
+        image.backup.loads.insert(id, load);
+    }
+    let purge = MetaCommand::PurgeTopics(Purge {
+        topics: vec![TOPIC],
+        index_max: u64::MAX,
+        includes_tiers: true,
+    });
+    let mut state = MetaState::of(image);
+    for (index, command) in (1_000..).zip([MetaCommand::DeleteTopics(vec![TOPIC]), purge]) {
+        state.apply(Position { term: 9, index }, &command);
+    }
+    let image = state.image();
+    assert!(image.is_purged(cancelled));
+    assert_eq!(ids.map(|it| image.is_purged(it)), [true, true, false]);
+    assert_eq!(
+        ids.map(|it| image.topics.contains_key(&it)),
+        [false, false, true]
+    );
 }

@@ -1,6 +1,7 @@
 //! Remembers the topics that are gone for good, and the purges among them (feature level 13).
 
 use super::{Change, retained, topics};
+use control_api::backup::{TopicLoad, is_hidden, replacement_name};
 use control_api::erased::{ErasedTopic, ErasureStage};
 use control_api::ids::TopicId;
 use control_api::image::{MetadataEvent, MetadataImage};
@@ -62,8 +63,9 @@ pub(super) fn purge(change: &mut Change, wanted: &Purge) -> Result<(), ControlEr
     record_departures(change);
     let erased = &change.image.erased_topics;
     let named = wanted.topics.iter().filter_map(|id| erased.get(id));
-    let names = BTreeSet::from_iter(named.map(|it| &it.name));
-    // An earlier topic of the name may have had the same records, before a replacement.
+    // An earlier topic of the name, or a cancelled replacement, may have had the same records.
+    let names = named.flat_map(|it| [it.name.clone(), replacement_name(&it.name)]);
+    let names = BTreeSet::from_iter(names);
     let is_wanted =
         |it: &ErasedTopic| it.stage == ErasureStage::Expired && names.contains(&it.name);
     let found = erased.iter().filter(|(_, it)| is_wanted(it));
@@ -105,10 +107,15 @@ fn find_origins(image: &MetadataImage, topics: &[TopicId]) -> BTreeSet<(TopicId,
 }
 
 /// Erases the topics that are still being restored from these. Returns them with their names.
+/// A copy that clients can use may have records of its own, whether or not its command has ended.
 fn cancel_loads(change: &mut Change, sources: &BTreeSet<TopicId>) -> Vec<(TopicId, String)> {
     let mut backup = change.image.backup.clone();
-    let cancelled =
-        (backup.loads).extract_if(.., |_, it| it.is_pending() && sources.contains(&it.source));
+    let is_cancelled = |topic: &TopicId, load: &mut TopicLoad| {
+        let record = change.image.topics.get(topic);
+        let is_unusable = !load.is_finished || record.is_some_and(|it| is_hidden(&it.name));
+        is_unusable && sources.contains(&load.source)
+    };
+    let cancelled = backup.loads.extract_if(.., is_cancelled);
     let cancelled = Vec::from_iter(cancelled.map(|(topic, _)| topic));
     if cancelled.is_empty() {
         return Vec::new();

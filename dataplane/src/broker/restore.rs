@@ -115,7 +115,29 @@ impl Snapshot {
             (None, None) => bail!("it has no snapshot of cluster {cluster}"),
         };
         snapshot.use_offsets_of_cut(store).await?;
+        if snapshot.is_outdated() {
+            snapshot.drop_purged(store, &sequences).await?;
+        }
         Ok(snapshot)
+    }
+
+    /// Follows the purges of the newest snapshot that a broker has stored, and that can be read.
+    async fn drop_purged(
+        &mut self,
+        store: &dyn ObjectStore,
+        sequences: &[u64],
+    ) -> Result<(), StoreError> {
+        for sequence in sequences.iter().rev() {
+            let newest = match read_parts(store, &self.image.cluster_id, *sequence).await {
+                Err(error) if is_lost(&error) => continue,
+                Ok(parts) if parts.claim.restored_ms.is_some() => continue,
+                parts => parts?.stored.image,
+            };
+            self.erased_topics = drop_erased(&mut self.image, &newest, |it| newest.is_purged(it));
+            (self.missing_objects).retain(|(topic, _), _| !newest.is_purged(*topic));
+            break;
+        }
+        Ok(())
     }
 
     fn new(mut parts: Parts, secret: Option<&Secret>, last_sequence: u64) -> anyhow::Result<Self> {
@@ -193,7 +215,9 @@ impl Snapshot {
         }
         let mut snapshot = Snapshot::new(parts, secret, last_sequence)?;
         snapshot.is_chosen = true;
-        snapshot.erased_topics = drop_erased(&mut snapshot.image, &newest.stored.image);
+        let newest = &newest.stored.image;
+        let is_erased = |topic| !newest.is_live_or_retained(topic);
+        snapshot.erased_topics = drop_erased(&mut snapshot.image, newest, is_erased);
         let check = ObjectCheck::new(store);
         let missing = check.missing(&snapshot.image, snapshot.catalog.as_ref());
         snapshot.missing_objects = missing.await?;
@@ -457,10 +481,14 @@ async fn read_cluster(store: &dyn ObjectStore) -> anyhow::Result<String> {
     )
 }
 
-/// Removes the topics that were purged, or whose retention has ended, by the time of `newest`. The
-/// store no longer has their objects. Returns the names of those that were live.
-fn drop_erased(image: &mut MetadataImage, newest: &MetadataImage) -> Vec<String> {
-    let is_erased = |id: &&TopicId| !newest.is_live_or_retained(**id);
+/// Removes the topics that are erased by the time of `newest`, because the store no longer has
+/// their objects. Returns the names of those that were live.
+fn drop_erased(
+    image: &mut MetadataImage,
+    newest: &MetadataImage,
+    is_erased: impl Fn(TopicId) -> bool,
+) -> Vec<String> {
+    let is_erased = |id: &&TopicId| is_erased(**id);
     let live = Vec::from_iter(image.topics.keys().filter(is_erased).copied());
     let names = live
         .iter()

@@ -5,7 +5,7 @@ use super::private_resources::Entry;
 use super::staleness::Staleness;
 use crate::io::Io;
 use crate::request::access::Access;
-use crate::shard::backup_port::purge_delay_ms;
+use crate::shard::backup_port::{backup_config, purge_delay_ms};
 use crate::shard::services::Services;
 use crate::shard::{purge, strays};
 use control_api::erased::{ErasedTopic, ErasureStage};
@@ -18,6 +18,8 @@ use std::path::Path;
 
 /// For the snapshot before the delay, and the requests after it.
 const STORE_MARGIN_MS: u64 = 10_000;
+/// For the snapshot and the shared objects of one cut in the history.
+const CUT_MS: u64 = 200;
 
 pub(super) async fn describe<I: Io>(
     services: &Services<I>,
@@ -84,8 +86,14 @@ fn store_until_ms<I: Io>(
     image: &MetadataImage,
     erased: &ErasedTopic,
 ) -> Option<i64> {
+    let history = image.backup.summary.as_ref().and_then(|it| it.history);
+    let history_ms = history.map_or(0, |it| it.end_ms.abs_diff(it.start_ms));
+    let cuts = history_ms / backup_config(image).interval_ms.unwrap_or(u64::MAX);
+    let total_ms = purge_delay_ms(&services.settings) + STORE_MARGIN_MS + cuts * CUT_MS;
     let passed_ms = (image.store_claims.elapsed_ms).saturating_sub(erased.elapsed_ms);
-    let left_ms = purge_delay_ms(&services.settings).saturating_sub(passed_ms) + STORE_MARGIN_MS;
-    let until_ms = services.io.wall_clock_ms().saturating_add_unsigned(left_ms);
-    (erased.stage == ErasureStage::Purging).then_some(until_ms)
+    let begun_ms = services
+        .io
+        .wall_clock_ms()
+        .saturating_sub_unsigned(passed_ms);
+    (erased.stage == ErasureStage::Purging).then(|| begun_ms.saturating_add_unsigned(total_ms))
 }

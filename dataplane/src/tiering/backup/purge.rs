@@ -301,18 +301,23 @@ impl<I: Io> Pass<'_, I> {
             "the store lists no current snapshot"
         );
         let mut first_sequence = 0;
-        for name in names.iter().rev() {
-            let sequence = parse_sequence(name).unwrap_or(0);
-            if sequence < first_sequence {
-                break;
-            }
-            let Some((image, catalog)) = self.read_snapshot(format!("{directory}/{name}")).await?
-            else {
-                continue;
-            };
-            kept.add(&catalog, &self.topics).await;
-            if !self.topics.iter().any(|it| image.knows_topic(*it)) {
-                first_sequence = sequence;
+        for batch in names.rchunks(OBJECTS_IN_FLIGHT) {
+            let reads = batch
+                .iter()
+                .map(|name| self.read_snapshot(format!("{directory}/{name}")));
+            let snapshots = batch.iter().zip(try_join_all(reads).await?);
+            for (name, snapshot) in snapshots.rev() {
+                let sequence = parse_sequence(name).unwrap_or(0);
+                if sequence < first_sequence {
+                    return Ok((kept, first_sequence));
+                }
+                let Some((image, catalog)) = snapshot else {
+                    continue;
+                };
+                kept.add(&catalog, &self.topics).await;
+                if !self.topics.iter().any(|it| image.knows_topic(*it)) {
+                    first_sequence = sequence;
+                }
             }
         }
         Ok((kept, first_sequence))

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::rc::Rc;
 
+use control_api::backup::replacement_name;
 use control_api::calls::PurgeTopics;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::retained::Purge;
@@ -174,7 +175,7 @@ impl Run {
         let load = history::begin_load(
             cluster,
             victim,
-            &format!("of-{}", victim.id),
+            &replacement_name(&victim.topic),
             Some(begun_ms),
         );
         cluster.pass(cluster.draw(2) * 1_500);
@@ -192,7 +193,7 @@ impl Run {
             includes_tiers: true,
         };
         committed::call(cluster, PurgeTopics(purge)).unwrap();
-        // A load with a time is pending until its command completes it.
+        // A replacement stays hidden until a command gives it its name.
         let topics = Vec::from_iter([victim.id].into_iter().chain(load.map(|it| it.id)));
         self.purged.extend(&topics);
         if self.cluster.draw(2) == 0 {
