@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 import hosts
+from launcher import wait_until
 from millrace_command import output, result
 from test_backup import BackupSite
 from test_tiered_restore import TIERED
@@ -56,3 +57,17 @@ def test_no_file_or_object_keeps_purged_records_and_other_topics_keep_their_hist
         done = site.operate("topic", "restore", "orders", "--at", before, "--as", "copy")
         assert done.returncode == 0, done
         assert keys(site, "copy") == [list(range(4))]
+
+
+def test_dead_directories_without_objects_are_removed(tmp_path):
+    """An Azure account with a hierarchical namespace keeps them, so every sweep would list them."""
+    (store := tmp_path / "store").mkdir()
+    flags = {"tiered_store": store, "tiered_delete_delay": "1s"}
+    with hosts.Network([]) as network, network.entered(), BackupSite(tmp_path / "cluster", 9092, 1, flags) as site:
+        site.start_with_backup()
+        site.wait_for_backup()
+        [cluster] = [path for path in store.iterdir() if path.is_dir()]
+        directories = [parent / f"{1:016x}-{7:032x}-0" for parent in (cluster, cluster / "backup")]
+        for directory in directories:
+            directory.mkdir(parents=True)
+        wait_until(lambda: not any(it.exists() for it in directories), "the directories to go")
