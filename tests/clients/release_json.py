@@ -74,7 +74,6 @@ topic alter: json --set retention.ms=-1
 topic config --set: segment.bytes=10MiB json
 topic config --import: {data}/configs json --execute
 topic delete: many-aborts
-restore-topic: early-deleted
 group config: early-share
 group config: early-share --set share.auto.offset.reset=latest
 group reset-offsets: early-of-tiered --to-earliest

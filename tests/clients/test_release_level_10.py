@@ -125,13 +125,15 @@ def test_the_data_opens_whole_and_work_continues_after_a_kill(archive):
     check_delivery_counts(archive)
     resume_mirrors(archive)
     for topic, partitions in expected["deleted"].items():
-        archive.show("restore-topic", topic)
+        archive.show("topic", "undelete", topic, "--yes")
         expected["logs"][topic] = partitions
     check_logs(archive, expected)
 
 
 def test_the_json_fields_of_millrace_keep_their_types(archive):
     promised = set().union(*(recorded(release, "type") for release in RELEASES))
+    # The release notes give its replacements.
+    promised = {it for it in promised if not it.startswith("type millrace restore-topic ")}
     found = set(release_json.types(archive))
     assert promised
     assert release_json.breaking_changes(promised, found) == []

@@ -32,6 +32,7 @@ from test_release_level_10 import PHASES, columns
 from test_release_level_11 import append, wait_for_backup
 
 CENTURY_MS = 100 * 365 * 86_400_000
+EXPIRED_RECORDS_IN_STORE = 52
 
 
 class Level12Cluster(ArchivedCluster):
@@ -98,6 +99,9 @@ def undelete(cluster):
         free_name = f"{name}-before" if name in cluster.expected["live"] else name
         cluster.succeed("topic", "undelete", "--as", free_name, "--", topic["id"])
         topics[free_name] = topic
+    expired = cluster.expected["expired"]
+    cluster.succeed("topic", "undelete", "expired", "--yes")
+    topics["expired"] = {"log": [expired["log"][0][:EXPIRED_RECORDS_IN_STORE]], "configs": expired["configs"]}
     for phase in PHASES:
         assert cluster.millrace("topic", "undelete", f"{phase}-purged", "--yes").returncode == 1
     return topics
