@@ -69,6 +69,13 @@ def test_no_cluster_forms_for_a_broker_that_has_data(tmp_path, controllers):
         image = tmp_path / "broker-1/metadata.image"
         wait_until(lambda: image.exists() and b"orders" in image.read_bytes(), "the image to be stored")
         refusal = f"a broker has the data of cluster {cluster.ask('status')['cluster_id']}"
+        if controllers > 1:
+            # The loss of one disk needs no restore.
+            cluster.kill("controller", 1)
+            shutil.rmtree(tmp_path / "controller-1")
+            cluster.start_all()
+            assert cluster.ask("quorum", "init") == {"status": "formed"}
+            assert refusal not in cluster.log("controller", 1)
         for number in numbers:
             cluster.kill("controller", number)
             shutil.rmtree(tmp_path / f"controller-{number}")

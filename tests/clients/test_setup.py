@@ -143,7 +143,7 @@ def test_a_value_that_a_server_would_refuse_is_not_converted(lines):
     properties = "\n".join(it.lstrip("!") for it in lines.split())
     converted = json.loads(output("convert", "-", "--json", stdin=properties.encode()))
     assert set(converted["not_converted"]) == {it[1:].partition("=")[0] for it in lines.split() if it.startswith("!")}
-    assert converted["broker"].get("authorizer_class_name") == ("standard" if "AclAuthorizer" in lines else None)
+    assert converted["broker"].get("authorizer_class_name") == ("standard" if "authorizer.class.name" in lines else None)
 
 
 def test_the_id_of_a_pure_broker_is_not_given_to_a_controller():

@@ -11,6 +11,7 @@ use clap::{Args, Command};
 use config_tables::advice::broker_warning;
 use config_tables::topic_config::check_broker_config;
 use controlplane::config::Peers;
+use dataplane::security::authorizer::STANDARD_AUTHORIZER;
 use dataplane::security::overrides::flag_name;
 use kafka_client::configs::parse_properties;
 use process_support::printable::printable_lines;
@@ -26,8 +27,9 @@ pub(crate) struct Arguments {
     output: Output,
 }
 
-/// Kafka's authorizers for ZooKeeper, which have the rules of the standard one.
-const FORMER_AUTHORIZERS: [&str; 2] = [
+/// Those for ZooKeeper have the rules of the standard one.
+const KAFKA_AUTHORIZERS: [&str; 3] = [
+    STANDARD_AUTHORIZER,
     "kafka.security.authorizer.AclAuthorizer",
     "kafka.security.auth.SimpleAclAuthorizer",
 ];
@@ -139,10 +141,7 @@ impl Converter<'_> {
                 self.set_broker("listener_security_protocol_map", &own);
                 Ok(())
             }
-            "authorizer.class.name" if FORMER_AUTHORIZERS.contains(&value.trim()) => {
-                self.set_broker("authorizer_class_name", "standard");
-                Ok(())
-            }
+            "authorizer.class.name" => self.authorizer(value.trim()),
             "controller.quorum.voters" => self.voters(value),
             "controller.quorum.bootstrap.servers" => {
                 self.set_broker("controllers", value);
@@ -235,6 +234,18 @@ impl Converter<'_> {
         }
         self.cluster.insert(name.to_owned(), value);
         Ok(())
+    }
+
+    /// An unknown one is replaced too, because a broker without any would allow everything.
+    fn authorizer(&mut self, class: &str) -> Converted {
+        if class.is_empty() {
+            return Ok(());
+        }
+        self.set_broker("authorizer_class_name", "standard");
+        if KAFKA_AUTHORIZERS.contains(&class) {
+            return Ok(());
+        }
+        Err("the standard authorizer takes its place; write its rules as ACLs".to_owned())
     }
 
     fn listeners(&mut self, value: &str, broker_key: &str, controller_key: &str) -> Converted {

@@ -44,8 +44,6 @@ pub(crate) async fn run(node: Arc<Node>, formation: Formation) {
     while node.meta.memory.is_blank() || node.offsets.memory.is_blank() {
         let outcome = if !node.meta.memory.is_blank() {
             form_offsets(&node, formation).await
-        } else if let Err(why) = check_brokers(&node) {
-            Err(why)
         } else if formation == Formation::OnRequest {
             Ok(())
         } else {
@@ -71,8 +69,14 @@ pub(crate) async fn init(node: &Node) -> Result<QuorumProgress, ControlError> {
         let reason = "the controllers have no leader yet".to_owned();
         return Ok(QuorumProgress::Pending(reason));
     }
-    check_brokers(node).map_err(ControlError::InvalidRequest)?;
     require_first(node)?;
+    // While the other controllers have the cluster, this one only waits to be added.
+    if let Err(refusal) = check_brokers(node) {
+        return match ask_all(node, META_GROUP, Formation::OnRequest).await {
+            Ok(_) => Err(ControlError::InvalidRequest(refusal)),
+            Err(reason) => Ok(QuorumProgress::Pending(reason)),
+        };
+    }
     let reason = form_cluster(node, Formation::OnRequest).await.err();
     let reason = reason.unwrap_or_else(|| "the cluster is being formed".to_owned());
     Ok(QuorumProgress::Pending(reason))
