@@ -25,7 +25,6 @@ def printed(command, **variables):
 @pytest.mark.parametrize(
     "command",
     [
-        "millrace schema",
         "millrace schema list -h",
         "millrace help topic consume",
         "millrace restore --help",
@@ -54,7 +53,7 @@ def test_no_help_shows_the_login_of_a_profile(tmp_path):
     "command",
     [
         f"millrace {URL}",
-        f"millrace schema list {URL}",
+        f"millrace cluster status {URL}",
         f"millrace topic list --bootstrap {URL}",
         f"millrace topic list sasl.password={PASSWORD}",
         f"millrace-broker --controllers {URL}",

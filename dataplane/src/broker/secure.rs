@@ -183,6 +183,13 @@ impl SecuritySettings {
     pub(super) fn check_values(&self, plan: &Plan) -> anyhow::Result<()> {
         let check_sasl = |mut sasl: SaslSettings| {
             sasl.sasl_oauthbearer_jwks_endpoint_ca_location = None;
+            // `load` would read the file, but it does not contact a URL.
+            if let Some(url) = &mut sasl.sasl_oauthbearer_jwks_endpoint_url
+                && let Some(path) = url.trim().strip_prefix("file:")
+                && path.strip_prefix("//").unwrap_or(path).starts_with('/')
+            {
+                "http://localhost".clone_into(url);
+            }
             SaslServer::load(&sasl).map(drop)
         };
         Authorizer::load(&self.authorizer)?;
