@@ -116,6 +116,8 @@ def record(cluster: ReleaseCluster, archive: Path) -> None:
 
     # Replicas must stay where they were recorded. Releases before d2308648 lack this command.
     cluster.run("controller", "balancer", "mode", "off")
+    # With more replicas, the kills would lead to the unclean elections that the brokers allow.
+    set_default(cluster, "default.replication.factor", "1")
     set_default(cluster, "num.partitions", "3")
     set_default(cluster, "log.retention.bytes", "123456789012")
     finish(alter(admin, "broker", "2", (SET, "log.roll.jitter.ms", "5")))
