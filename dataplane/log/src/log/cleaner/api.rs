@@ -220,18 +220,17 @@ impl<'a, I: Io> Cleaner<'a, I> {
         let expired_end = state.expired_end(now_ms, retention_ms.unwrap_or(0));
         // The clock may have gone back since a pass removed some.
         let end = expired_end.max(state.oldest_pass_end());
-        self.removable_end(end.min(state.floor))
+        self.removable_end(end.min(self.status.highest_floor()))
     }
 
     /// Tombstones below this offset may have been removed before this replica copied their batches.
     pub fn missed_tombstones_end(&self) -> Offset {
         let state = self.status.state.borrow();
-        // An election may have lowered the floor of a replica that has yet to clean its copy.
-        let floor = if state.cleaned < state.accepted_floor {
-            state.floor.max(state.accepted_floor)
-        } else {
-            state.floor
-        };
+        let mut floor = self.status.highest_floor();
+        // A replica that has yet to clean its copy may have stored a floor that an election lowered.
+        if state.cleaned < state.accepted_floor {
+            floor = floor.max(state.accepted_floor);
+        }
         floor.min(self.copied_end())
     }
 
@@ -259,6 +258,8 @@ impl<'a, I: Io> Cleaner<'a, I> {
 
     /// For when another replica leads. After an unclean election, the offsets from `kept` on may be assigned again.
     pub fn forget_cleaning_from(&self, kept: Offset) {
+        let earlier_floor = self.status.highest_floor().min(self.log.log_end());
+        self.status.earlier_floor.set(earlier_floor);
         let mut state = self.status.state.borrow_mut();
         state.floor = state.floor.min(kept);
         self.status.leader_cleaned.take();

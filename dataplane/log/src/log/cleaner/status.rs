@@ -22,6 +22,8 @@ pub(crate) struct CleanerStatus {
     pub(super) replicas_cleaned: Cell<Option<Offset>>,
     /// The first commit marker that the last pass kept although its records are gone.
     pub(super) first_obsolete_marker: Cell<Option<Offset>>,
+    /// The floor before it was last lowered.
+    pub(super) earlier_floor: Cell<Offset>,
     pub(super) hold: Cell<Option<TombstoneHold>>,
     pub(super) repair: RepairExchange,
     pub(super) future_pass: Cell<Option<FuturePass>>,
@@ -75,6 +77,11 @@ impl CleanerStatus {
             .get()
             .min(state.floor)
             .min(state.accepted_floor)
+    }
+
+    /// No replica has removed a tombstone of this log from here on.
+    pub(super) fn highest_floor(&self) -> Offset {
+        self.state.borrow().floor.max(self.earlier_floor.get())
     }
 
     /// Lowers `end` to where a hold begins.
