@@ -99,7 +99,7 @@ pub fn run_with(mut config: BrokerConfig, uploads: &UploadOptions) -> anyhow::Re
         ..RingConfig::default()
     };
     if config.data.join(BOOT_FILE).exists() {
-        page_cache::discard(&config.data, config.external_journal_dir());
+        page_cache::discard(&config.data, config.journal_dir.as_deref());
     }
     let recover = || {
         KeptTails::recover(

@@ -6,32 +6,29 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{Advice, fadvise};
 
 /// Drops the clean pages of the segments below `data`, and of the journals.
 pub(super) fn discard(data: &Path, journals: Option<&Path>) {
-    discard_below(&data.join("topics"), |path| {
-        path.extension().is_some_and(|it| it == "log")
-    });
-    discard_below(&data.join("journal"), |_| true);
-    if let Some(journals) = journals {
-        discard_below(journals, |_| true);
+    let partitions = list(&data.join("topics")).flat_map(|topic| list(&topic));
+    for partition in partitions {
+        discard_files(&partition, "log");
     }
+    discard_files(journals.unwrap_or(&data.join("journal")), "journal");
 }
 
 /// Recovery reports what cannot be listed or opened.
-fn discard_below(directory: &Path, is_wanted: fn(&Path) -> bool) {
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        let path = entry.path();
-        let Ok(kind) = entry.file_type() else {
-            continue;
-        };
-        if kind.is_dir() {
-            discard_below(&path, is_wanted);
-        } else if kind.is_file()
-            && is_wanted(&path)
+fn list(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path())
+}
+
+fn discard_files(directory: &Path, extension: &str) {
+    for path in list(directory) {
+        if path.extension().is_some_and(|it| it == extension)
+            && path.is_file()
             && let Ok(file) = File::open(&path)
             && let Err(error) = fadvise(&file, 0, None, Advice::DontNeed)
         {

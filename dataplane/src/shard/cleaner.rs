@@ -264,7 +264,12 @@ pub(crate) async fn clean_until<I: Io>(
             ..settings(shard).1
         };
         let end = end.min(log.high_watermark());
+        let before = log.cleaner().cleaned();
         log.cleaner().clean_until(end, limits).await?;
+        if log.cleaner().cleaned() <= before {
+            let text = format!("compaction makes no progress at offset {before}");
+            return Err(std::io::Error::other(text).into());
+        }
     }
     Ok(())
 }
