@@ -39,7 +39,7 @@ def test_a_restore_to_a_time_takes_the_newest_users_and_acls(site, tmp_path):
     wait_for_two_cuts(site)
     before = int(time.time() * 1000)
     output("user", "delete", "former", "-b", site.bootstrap)
-    output("acl", "delete", "--matching", "--principal", "User:former", "--yes", "-b", site.bootstrap)
+    output("acl", "delete", "--matching", "--principal", "User:former", "-b", site.bootstrap)
     grant(site, "current")
     output("topic", "delete", "reused", "-b", site.bootstrap)
     grant(site, "next-owner", "reused")
