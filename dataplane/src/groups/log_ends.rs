@@ -3,7 +3,7 @@
 use crate::io::Io;
 use crate::log::Offset;
 use crate::partition::placement::routes::PartitionKey;
-use crate::shard::succession::is_withheld;
+use crate::shard::slots::is_withheld;
 use crate::shard::{Shard, log_sizes};
 use control_api::calls::ReportLogEnds;
 use control_api::groups::LogEnd;

@@ -8,7 +8,7 @@ use super::claims::load_pages;
 use super::coordinator::Coordinator;
 use crate::io::Io;
 use crate::messages::group::Name;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::calls::ReportSuccession;
 use control_api::groups::{StoredGroup, StoredMembers};
 use control_api::ids::TopicId;
@@ -26,11 +26,16 @@ const METADATA_WAIT_MS: u64 = 1_000;
 /// slower gets records from its old position until then, and cannot commit them.
 const HEARTBEAT_WAIT_MS: u64 = 10_000;
 
-/// Runs for as long as the shard does.
-pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>, coordinator: Rc<Coordinator<I>>) {
+/// Runs for as long as the shard does. `have_all_reached` says whether every shard has applied the
+/// metadata up to an index.
+pub(crate) async fn run<I: Io>(
+    services: Rc<Services<I>>,
+    coordinator: Rc<Coordinator<I>>,
+    have_all_reached: impl Fn(u64) -> bool,
+) {
     loop {
-        let seen = shard.metadata.changed.generation();
-        let image = shard.image();
+        let seen = services.metadata.changed.generation();
+        let image = services.image();
         let mut is_waiting = false;
         // Until the old logs are closed, a member that joins again could still read them.
         let due = image.pending_successions();
@@ -38,8 +43,8 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>, coordinator: Rc<Coordinator<
             // A coordinator shard may still be loading, or come to this one.
             is_waiting = true;
             // Any shard may serve the member's request for its offsets.
-            if shard.have_all_reached(succession.index) {
-                let removing = remove_members(&shard, &coordinator, &image, topic, succession);
+            if have_all_reached(succession.index) {
+                let removing = remove_members(&services, &coordinator, &image, topic, succession);
                 if let Err(error) = Box::pin(removing).await {
                     tracing::debug!(%error, "cannot make the groups of a restored topic rejoin yet");
                 }
@@ -47,15 +52,15 @@ pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>, coordinator: Rc<Coordinator<
         }
         drop(image);
         if is_waiting {
-            (shard.io.sleep_until(shard.io.now().after_ms(POLL_MS))).await;
+            (services.io.sleep_until(services.io.now().after_ms(POLL_MS))).await;
         } else {
-            shard.metadata.changed.changed_since(seen).await;
+            services.metadata.changed.changed_since(seen).await;
         }
     }
 }
 
 async fn remove_members<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     coordinator: &Rc<Coordinator<I>>,
     image: &MetadataImage,
     topic: TopicId,
@@ -70,35 +75,35 @@ async fn remove_members<I: Io>(
     let name = live
         .or_else(|| image.deleted_name(topic))
         .unwrap_or_default();
-    let mut groups = load_pages(&shard.peers, &shards).await?;
+    let mut groups = load_pages(&services.peers, &shards).await?;
     groups.retain(|it| has_old_positions(&it.members, image, name, succession));
     let old = BTreeMap::from_iter(groups.iter().map(|it| (it.name.clone(), ids(&it.members))));
     for (group, members) in &old {
         let mut removed = coordinator.removed.borrow_mut();
         for member in members {
-            removed.add(shard.io.now(), group, Name::from(&**member));
+            removed.add(services.io.now(), group, Name::from(&**member));
         }
         let group = Printable(group);
         tracing::info!(%group, topic = name, "the group rejoins, because its topic was restored");
     }
-    let removed = remove_durably(shard, coordinator, &shards, groups, &old).await;
-    let deadline = shard.io.now().after_ms(HEARTBEAT_WAIT_MS);
+    let removed = remove_durably(services, coordinator, &shards, groups, &old).await;
+    let deadline = services.io.now().after_ms(HEARTBEAT_WAIT_MS);
     while removed.is_ok()
-        && shard.io.now() < deadline
+        && services.io.now() < deadline
         && !coordinator.removed.borrow().are_all_aware()
     {
-        (shard.io.sleep_until(shard.io.now().after_ms(POLL_MS))).await;
+        (services.io.sleep_until(services.io.now().after_ms(POLL_MS))).await;
     }
-    coordinator.removed.borrow_mut().prune(shard.io.now());
+    coordinator.removed.borrow_mut().prune(services.io.now());
     removed?;
     let report = SuccessionReport {
         topic,
         index: succession.index,
-        broker: shard.broker,
+        broker: services.broker,
         ends: Vec::new(),
         coordinator_shards: shards.clone(),
     };
-    shard
+    services
         .peers
         .call_controller(ReportSuccession(report))
         .await?;
@@ -106,13 +111,16 @@ async fn remove_members<I: Io>(
         let known = now.successions.get(&topic);
         known.is_none_or(|it| !it.coordinator_shards.contains(&shards[0]))
     };
-    (shard.metadata.wait_for_image(METADATA_WAIT_MS, is_applied)).await;
+    (services
+        .metadata
+        .wait_for_image(METADATA_WAIT_MS, is_applied))
+    .await;
     Ok(())
 }
 
 /// `old` has the ids of each group's members. Returns once none of them is stored as it was.
 async fn remove_durably<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
     coordinator: &Rc<Coordinator<I>>,
     shards: &[u32],
     mut groups: Vec<StoredGroup>,
@@ -132,8 +140,8 @@ async fn remove_durably<I: Io>(
                 epochs.entry(name).or_insert(after);
             }
         }
-        (shard.io.sleep_until(shard.io.now().after_ms(POLL_MS))).await;
-        groups = load_pages(&shard.peers, shards).await?;
+        (services.io.sleep_until(services.io.now().after_ms(POLL_MS))).await;
+        groups = load_pages(&services.peers, shards).await?;
         groups.retain(|group| {
             let wanted = epochs.get(&group.name).zip(epoch(&group.members));
             let is_stored = wanted.is_some_and(|(wanted, stored)| stored >= *wanted);

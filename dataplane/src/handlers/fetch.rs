@@ -135,7 +135,12 @@ async fn fetch<I: Io>(
     let reading = Reading {
         shard,
         access: &context.access,
-        readable: nearer::readable(shard, context, request),
+        readable: nearer::readable(
+            shard,
+            shard.replication.selects_replicas.get(),
+            context,
+            request,
+        ),
         isolation: Isolation::of_level(request.isolation_level),
         leaves_watches: session != SessionUse::None || wait_ms > 0 && bytes_min > 0,
     };

@@ -1,8 +1,8 @@
 //! A connection to a source broker through [`Io`], and the memory of its responses.
 
+use crate::connection::frame_memory::FrameMemory;
 use crate::connection::stream::Stream;
 use crate::io::{Buffer, Charge, Gather, Instant, Io, MemoryBudget, Pool};
-use crate::shard::Shard;
 use crate::task::line::Line;
 use crate::task::select;
 use anyhow::{Context, Result, anyhow, bail, ensure};
@@ -83,12 +83,12 @@ pub(super) struct Connection<I: Io> {
 
 impl<I: Io> Connection<I> {
     pub(super) async fn open(
-        shard: &Shard<I>,
+        io: &I,
+        frame_memory: &Rc<FrameMemory>,
         memory: &Rc<ResponseMemory>,
         address: &str,
         settings: &std::sync::Arc<Settings>,
     ) -> Result<Self> {
-        let io = &shard.io;
         let (host, port) = address
             .rsplit_once(':')
             .context("the address has no port")?;
@@ -102,8 +102,7 @@ impl<I: Io> Connection<I> {
         let stream = match settings.tls_config() {
             None => Stream::plain(socket),
             Some(config) => {
-                let connecting =
-                    Stream::connect_with(io, socket, config, host, &shard.frame_memory);
+                let connecting = Stream::connect_with(io, socket, config, host, frame_memory);
                 within(io, CONNECT_MS_MAX, connecting)
                     .await?
                     .context("the TLS handshake failed")?

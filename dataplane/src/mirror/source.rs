@@ -78,7 +78,8 @@ impl<I: Io> Source<I> {
 
     pub(super) async fn connect(&self, address: &str) -> Result<Connection<I>> {
         Connection::open(
-            &self.shard,
+            &self.shard.io,
+            &self.shard.frame_memory,
             &self.memory,
             address,
             &self.load_settings().await?,
@@ -163,10 +164,16 @@ impl<I: Io> Network for ShardNetwork<I> {
         settings: &'a Arc<Settings>,
     ) -> Pending<'a, Box<dyn Transport>> {
         Box::pin(async move {
-            Ok(
-                Box::new(Connection::open(&self.shard, &self.memory, address, settings).await?)
-                    as _,
-            )
+            Ok(Box::new(
+                Connection::open(
+                    &self.shard.io,
+                    &self.shard.frame_memory,
+                    &self.memory,
+                    address,
+                    settings,
+                )
+                .await?,
+            ) as _)
         })
     }
 }

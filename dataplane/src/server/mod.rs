@@ -123,7 +123,10 @@ impl<I: Io> Server<I> {
             crate::mirror::run(shard.clone()),
             crate::shard::missed_markers::run(shard.clone()),
             crate::shard::succession::run(shard.clone()),
-            crate::groups::rejoins::run(shard.clone(), coordinator.clone()),
+            crate::groups::rejoins::run(shard.services.clone(), coordinator.clone(), {
+                let shard = shard.clone();
+                move |index| shard.have_all_reached(index)
+            }),
         );
         shard.io.spawn(async move { copies.await.0 });
         let shares = Shares::start(shard.clone());

@@ -33,6 +33,7 @@ mod partition_tasks;
 pub mod peers;
 pub mod placement;
 pub(crate) mod purge;
+mod purge_progress;
 pub mod question;
 pub mod ready;
 pub mod reconcile;
@@ -153,7 +154,7 @@ pub struct Shard<I: Io> {
     /// The replicas of undeleted topics that are yet to be opened.
     undeleted: RefCell<BTreeSet<PartitionKey>>,
     is_reviewing_retention: Cell<bool>,
-    purge_review: purge::PurgeReview,
+    purge_review: purge_progress::PurgeReview,
     /// Rises only when a route, an ACL or the state of a replica here changes. Most metadata changes leave it alone.
     routing_generation: Cell<u64>,
     /// The log of one of them may have failed.
@@ -173,7 +174,7 @@ pub struct Shard<I: Io> {
     pub(crate) tiering: Rc<TieringContext<I>>,
     pub(crate) rewinds: PartitionTasks,
     missed_markers: PartitionTasks,
-    /// The leaders that [`succession::may_serve`] has refused.
+    /// The leaders that `slots::may_serve` has refused.
     withheld: RefCell<BTreeSet<PartitionKey>>,
     missed_marker_log: LogLimit,
 }

@@ -5,7 +5,7 @@
 //! on the shard.
 
 use super::move_state::MoveState;
-use super::purge::WipedShards;
+use super::purge_progress::WipedShards;
 use super::retained_replicas::RetainedReplicas;
 use crate::io::Instant;
 use crate::partition::placement::lanes::lanes;

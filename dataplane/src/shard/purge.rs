@@ -7,45 +7,25 @@
 //! ```
 
 use super::held::Fate;
+use super::purge_progress::Purges;
 use super::strays::{self, Found};
 use super::{Shard, closed_files, lifecycle};
 use crate::io::{Io, OpenMode};
 use crate::log::ignore_missing;
 use crate::log::replay::TOPICS;
-use crate::partition::placement::routes::{PartitionKey, ShardId};
-use crate::task::log_limit::LogLimit;
+use crate::partition::placement::routes::PartitionKey;
 use control_api::erased::ErasedTopic;
 use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
-use control_api::map::Map;
-use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// It has an empty file for each purge that this broker has carried out.
 const MARKERS: &str = "purged";
 /// The pause after a failure.
 const RETRY_MS: u64 = 10_000;
-
-/// Each topic with the name of its marker. Restored controllers may lack a purge, and the topic may
-/// then get records and another purge, so the name also has the purge's index.
-type Purges = BTreeMap<TopicId, String>;
-
-/// By its marker, the shards that have done their part of a purge. All shards share it.
-#[derive(Default)]
-pub(super) struct WipedShards(Mutex<BTreeMap<String, BTreeSet<ShardId>>>);
-
-/// One shard's reviews.
-#[derive(Default)]
-pub(super) struct PurgeReview {
-    is_running: Cell<bool>,
-    /// The metadata with which nothing was left to do.
-    settled: RefCell<Map<TopicId, ErasedTopic>>,
-    failure_lines: LogLimit,
-}
 
 /// Whether the topic is purged, and no file of this broker has its records.
 pub(crate) async fn is_finished<I: Io>(
@@ -233,25 +213,5 @@ async fn list<I: Io>(io: &I, directory: &Path) -> io::Result<Vec<String>> {
     match io.list(directory).await {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         names => names,
-    }
-}
-
-impl WipedShards {
-    fn shards(&self, marker: &str) -> BTreeSet<ShardId> {
-        self.lock().get(marker).cloned().unwrap_or_default()
-    }
-
-    fn add(&self, marker: String, shard: ShardId) {
-        self.lock().entry(marker).or_default().insert(shard);
-    }
-
-    /// A shard with newer metadata may have to wipe once more.
-    fn keep_only(&self, pending: &Purges) {
-        let markers = BTreeSet::from_iter(pending.values());
-        self.lock().retain(|marker, _| markers.contains(marker));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, BTreeSet<ShardId>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

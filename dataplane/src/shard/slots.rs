@@ -1,15 +1,17 @@
 //! Gives each replica the role that the metadata assigns to it, and decides what clients find in its slot of the routes.
 
 use crate::io::Io;
+use crate::log::Offset;
 use crate::log::remote::format::Directory;
 use crate::partition::placement::routes::{PartitionKey, PartitionSlot, Place};
 use crate::partition::{Followers, Partition};
 use crate::shard::backup_port::backup_config;
 use crate::shard::held::Held;
-use crate::shard::{Shard, missed_markers, new_epochs, rewinds, succession};
+use crate::shard::{Shard, missed_markers, new_epochs, rewinds};
 use config_tables::topic_config::TopicConfig;
-use control_api::ids::{RegisteredBroker, TopicId};
-use control_api::image::PartitionRecord;
+use control_api::backup::is_hidden;
+use control_api::ids::{LeaderEpoch, RegisteredBroker, TopicId};
+use control_api::image::{MetadataImage, PartitionRecord};
 use control_api::partitions::in_sync_needed;
 use std::rc::Rc;
 
@@ -89,7 +91,7 @@ pub(super) fn slot<I: Io>(
                 shard.missed_markers.request(key);
                 return PartitionSlot::NotReady;
             }
-            if !succession::may_serve(shard, key, partition) {
+            if !may_serve(shard, key, partition) {
                 return PartitionSlot::NotReady;
             }
             PartitionSlot::Open(partition.clone())
@@ -100,7 +102,7 @@ pub(super) fn slot<I: Io>(
         }
         (Some(Held::Open(partition)), true)
             if shard.with_image(|image| !missed_markers::of(image, key).is_empty())
-                || !succession::may_serve(shard, key, partition) =>
+                || !may_serve(shard, key, partition) =>
         {
             resign(partition, record);
             PartitionSlot::NotReady
@@ -198,4 +200,33 @@ pub(crate) fn renew_slot<I: Io>(shard: &Shard<I>, key: PartitionKey) {
         route.slots.borrow_mut()[number] = slot;
     }
     shard.metadata.changed.notify();
+}
+
+/// Whether the topic is being loaded, or has not got its name for good.
+pub(crate) fn is_withheld(image: &MetadataImage, topic: TopicId) -> bool {
+    image.backup.unfinished_load(topic).is_some()
+        || image.has_pending_succession(topic)
+        || (image.topics.get(&topic)).is_some_and(|it| is_hidden(&it.name))
+}
+
+pub(super) fn first_new_offset(image: &MetadataImage, key: PartitionKey) -> Offset {
+    let succession = image.successions.get(&key.topic);
+    Offset(succession.map_or(0, |it| it.first_new_offset(key.partition.unsigned_abs())))
+}
+
+/// Whether clients may use the leader's log. If not, its slot is renewed once they may.
+fn may_serve<I: Io>(shard: &Shard<I>, key: PartitionKey, partition: &Partition<I>) -> bool {
+    let image = shard.metadata.image.borrow();
+    if is_withheld(&image, key.topic) || partition.log_end() < first_new_offset(&image, key) {
+        shard.withheld.borrow_mut().insert(key);
+        return false;
+    }
+    if let Some(succession) = image.successions.get(&key.topic) {
+        // Partitions that were added later begin in this epoch too.
+        let log = partition.log();
+        let earlier = log.offset_for_leader_epoch(LeaderEpoch(succession.first_epoch.0 - 1));
+        let start = earlier.map_or(log.log_end(), |(_, end)| end);
+        log.producer_table().ignore_sequences_before(start);
+    }
+    true
 }

@@ -2,17 +2,15 @@
 //! clients from the new one until that continues after them. See [`control_api::succession`].
 
 use super::held::Held;
-use super::slots::renew_slot;
+use super::slots::{first_new_offset, is_withheld, renew_slot};
 use super::{Shard, lifecycle};
 use crate::io::Io;
-use crate::log::{AppendError, Offset};
-use crate::partition::Partition;
+use crate::log::AppendError;
 use crate::partition::copier::{Attempt, Copier};
 use crate::partition::placement::routes::{PartitionKey, ShardId};
 use anyhow::{Result, bail};
-use control_api::backup::is_hidden;
 use control_api::calls::ReportSuccession;
-use control_api::ids::{LeaderEpoch, TopicId};
+use control_api::ids::TopicId;
 use control_api::image::MetadataImage;
 use control_api::retained::ITEMS_MAX;
 use control_api::succession::{Succession, SuccessionReport};
@@ -24,39 +22,6 @@ use wire::Batch;
 const POLL_MS: u64 = 25;
 const RETRY_MS: u64 = 200;
 const METADATA_WAIT_MS: u64 = 1_000;
-
-/// Whether the topic is being loaded, or has not got its name for good.
-pub(crate) fn is_withheld(image: &MetadataImage, topic: TopicId) -> bool {
-    image.backup.unfinished_load(topic).is_some()
-        || image.has_pending_succession(topic)
-        || (image.topics.get(&topic)).is_some_and(|it| is_hidden(&it.name))
-}
-
-fn first_new_offset(image: &MetadataImage, key: PartitionKey) -> Offset {
-    let succession = image.successions.get(&key.topic);
-    Offset(succession.map_or(0, |it| it.first_new_offset(key.partition.unsigned_abs())))
-}
-
-/// Whether clients may use the leader's log. If not, its slot is renewed once they may.
-pub(super) fn may_serve<I: Io>(
-    shard: &Shard<I>,
-    key: PartitionKey,
-    partition: &Partition<I>,
-) -> bool {
-    let image = shard.metadata.image.borrow();
-    if is_withheld(&image, key.topic) || partition.log_end() < first_new_offset(&image, key) {
-        shard.withheld.borrow_mut().insert(key);
-        return false;
-    }
-    if let Some(succession) = image.successions.get(&key.topic) {
-        // Partitions that were added later begin in this epoch too.
-        let log = partition.log();
-        let earlier = log.offset_for_leader_epoch(LeaderEpoch(succession.first_epoch.0 - 1));
-        let start = earlier.map_or(log.log_end(), |(_, end)| end);
-        log.producer_table().ignore_sequences_before(start);
-    }
-    true
-}
 
 /// Runs for as long as the shard does.
 pub(crate) async fn run<I: Io>(shard: Rc<Shard<I>>) {

@@ -48,6 +48,8 @@ mod shard_moves;
 mod short_replica;
 #[path = "cluster_simulated/silent_connection.rs"]
 mod silent_connection;
+#[path = "cluster_simulated/stalled_follower.rs"]
+mod stalled_follower;
 #[path = "cluster_simulated/throttles.rs"]
 mod throttles;
 #[path = "cluster_simulated/tiered_restore.rs"]
@@ -589,39 +591,6 @@ fn a_deleted_topic_stays_away_when_a_request_for_it_comes_late() {
             let image = process.shards.borrow()[0].shard.image();
             assert!(image.topic(TOPIC).is_none());
         }
-    });
-}
-
-#[test]
-fn a_follower_that_takes_nothing_keeps_nothing_from_the_other() {
-    const BATCHES: i64 = 200;
-    for_each_seed(2, |seed| {
-        let (cluster, _customer, place) = begin(seed);
-        let leader = record(&cluster).leader.unwrap();
-        let others: Vec<_> = cluster.brokers().filter(|id| *id != leader).collect();
-        cluster.tolerate_slow_replicas();
-        set_apart(&cluster, leader, others[0], true);
-        for _ in 0..BATCHES {
-            let (mut patient, place) = (
-                Client::of(cluster.clients.clone(), port(leader)),
-                place.clone(),
-            );
-            cluster.clients.spawn(async move {
-                let mut batch = BatchBuilder::new(0);
-                batch.record(0, None, Some(&[0; 50_000]), &[]);
-                patient.produce_to(&place, &batch.build()).await;
-            });
-            cluster.pass(20);
-        }
-        cluster.pass(1_000);
-        let end = |id| {
-            let shards = cluster.processes.borrow()[&id].shards.clone();
-            let shards = shards.borrow();
-            let mut partitions = shards.iter().flat_map(|it| it.shard.open_partitions());
-            partitions.next().unwrap().log_end().0
-        };
-        assert_eq!(record(&cluster).in_sync.len(), 3);
-        assert_eq!([others[0], others[1]].map(end), [1, 1 + BATCHES]);
     });
 }
 

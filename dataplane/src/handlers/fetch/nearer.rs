@@ -3,7 +3,7 @@
 use crate::io::Io;
 use crate::partition::placement::routes::Readable;
 use crate::request::context::RequestContext;
-use crate::shard::Shard;
+use crate::shard::services::Services;
 use control_api::ids::BrokerId;
 use std::sync::Arc;
 use wire::messages::fetch::FetchRequest;
@@ -12,15 +12,16 @@ use wire::messages::fetch::FetchRequest;
 const RACK_VERSION: i16 = 11;
 
 pub(super) fn readable<I: Io>(
-    shard: &Shard<I>,
+    services: &Services<I>,
+    selects_replicas: bool,
     context: &RequestContext<'_>,
     request: &FetchRequest<'_>,
 ) -> Readable {
-    if !shard.replication.selects_replicas.get() || context.version() < RACK_VERSION {
+    if !selects_replicas || context.version() < RACK_VERSION {
         return Readable::Leader;
     }
-    let image = shard.image();
-    let ours = image.brokers.get(&shard.broker);
+    let image = services.image();
+    let ours = image.brokers.get(&services.broker);
     let is_near = |rack: &Option<String>| rack.as_deref() == Some(request.rack_id);
     let near: Arc<[BrokerId]> = match ours {
         Some(ours) if !request.rack_id.is_empty() && !is_near(&ours.rack) => {

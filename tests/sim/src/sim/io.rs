@@ -8,7 +8,6 @@ use std::future::{Future, poll_fn};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -22,11 +21,12 @@ use dataplane_log::log::replay::replay_recording;
 use dataplane_log::log::{KeptMemory, Remains, SyncedSegments};
 use ring::memory::Pool;
 
-use super::executor::{EventKey, Threads};
+use super::executor::Threads;
 use super::network::End;
 use super::operation::{OpenFile, Operation, Outcome};
+use super::sleep::Sleep;
 use super::socket::{SimHandoff, SimListener, SimSocket, SocketHandle};
-use super::world::{Event, Incarnation, RESEND_NANOS, Shared};
+use super::world::{Incarnation, RESEND_NANOS, Shared};
 use super::zero_copy::flatten;
 use super::{CrashKind, Stopped, trace};
 
@@ -341,11 +341,7 @@ impl Io for SimIo {
     }
 
     fn sleep_until(&self, deadline: Instant) -> impl Future<Output = ()> {
-        Sleep {
-            io: self.clone(),
-            deadline,
-            event: Cell::new(None),
-        }
+        Sleep::new(self.0.shared.clone(), self.0.incarnation, deadline)
     }
 
     fn buffer_pool(&self) -> &Pool {
@@ -662,49 +658,5 @@ impl Io for SimIo {
     async fn sync_directory(&self, path: &Path) -> io::Result<()> {
         self.operate_done(Operation::SyncDirectory(path.to_owned()))
             .await
-    }
-}
-
-/// A timer, taken back when it is dropped. Like a kernel's it is never early and often a little late.
-struct Sleep {
-    io: SimIo,
-    deadline: Instant,
-    event: Cell<Option<EventKey>>,
-}
-
-impl Future for Sleep {
-    type Output = ();
-
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let inner = &self.io.0;
-        if !inner.shared.is_running(inner.incarnation) {
-            return Poll::Pending;
-        }
-        let mut world = inner.shared.world.borrow_mut();
-        if let Some(key) = self.event.take() {
-            world.executor.unschedule(&key);
-        }
-        if world.executor.now() >= self.deadline.0 {
-            return Poll::Ready(());
-        }
-        let world = &mut *world;
-        let late = world.random.below(100_000);
-        let key = world.executor.schedule(
-            self.deadline.0.saturating_add(late),
-            Some(inner.incarnation),
-            Event::Wake(context.waker().clone()),
-            &mut world.random,
-        );
-        self.event.set(Some(key));
-        Poll::Pending
-    }
-}
-
-impl Drop for Sleep {
-    fn drop(&mut self) {
-        if let Some(key) = self.event.take() {
-            let mut world = self.io.0.shared.world.borrow_mut();
-            world.executor.unschedule(&key);
-        }
     }
 }

@@ -23,6 +23,7 @@ mod names;
 mod network;
 mod operation;
 mod random;
+mod sleep;
 mod socket;
 mod trace;
 mod world;
