@@ -153,8 +153,7 @@ pub struct Shard<I: Io> {
     deleted_at_start: RefCell<BTreeSet<TopicId>>,
     /// The replicas of undeleted topics that are yet to be opened.
     undeleted: RefCell<BTreeSet<PartitionKey>>,
-    is_reviewing_retention: Cell<bool>,
-    purge_review: purge_progress::PurgeReview,
+    reviews: Reviews,
     /// Rises only when a route, an ACL or the state of a replica here changes. Most metadata changes leave it alone.
     routing_generation: Cell<u64>,
     /// The log of one of them may have failed.
@@ -177,6 +176,13 @@ pub struct Shard<I: Io> {
     /// The leaders that `slots::may_serve` has refused.
     withheld: RefCell<BTreeSet<PartitionKey>>,
     missed_marker_log: LogLimit,
+}
+
+/// The tasks that erase the files of deleted topics.
+#[derive(Default)]
+struct Reviews {
+    is_retention_running: Cell<bool>,
+    purges: purge_progress::PurgeReview,
 }
 
 impl<I: Io> Deref for Shard<I> {
@@ -274,8 +280,7 @@ impl<I: Io> Shard<I> {
             deleted_topics: RefCell::default(),
             deleted_at_start: RefCell::default(),
             undeleted: RefCell::default(),
-            is_reviewing_retention: Cell::new(false),
-            purge_review: Default::default(),
+            reviews: Reviews::default(),
             routing_generation: Cell::new(0),
             hindered: Rc::default(),
             held: RefCell::default(),

@@ -47,7 +47,7 @@ fn marker_name(topic: TopicId, erased: &ErasedTopic) -> String {
 
 /// Starts a review, unless one is running or every purge is finished.
 pub(super) fn start_review<I: Io>(shard: &Rc<Shard<I>>) {
-    let state = &shard.purge_review;
+    let state = &shard.reviews.purges;
     let is_settled = shard.with_image(|image| {
         state.settled.borrow().ptr_eq(&image.erased_topics)
             || image.purged_topics().next().is_none()
@@ -58,7 +58,7 @@ pub(super) fn start_review<I: Io>(shard: &Rc<Shard<I>>) {
     let erased = shard.with_image(|image| image.erased_topics.clone());
     let shard = shard.clone();
     shard.io.clone().spawn(async move {
-        let state = &shard.purge_review;
+        let state = &shard.reviews.purges;
         match Box::pin(review(&shard)).await {
             Ok(true) => drop(state.settled.replace(erased)),
             Ok(false) => {}

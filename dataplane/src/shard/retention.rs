@@ -23,13 +23,13 @@ pub(crate) fn start_review<I: Io>(shard: &Rc<Shard<I>>) {
         let gauge = &shard.metrics.families.resources.deleted_topic_bytes;
         gauge.set(retained.bytes() as i64);
     }
-    if retained.is_empty() || shard.is_reviewing_retention.replace(true) {
+    if retained.is_empty() || shard.reviews.is_retention_running.replace(true) {
         return;
     }
     let reviewer = shard.clone();
     shard.io.spawn(async move {
         review(&reviewer).await;
-        reviewer.is_reviewing_retention.set(false);
+        reviewer.reviews.is_retention_running.set(false);
     });
 }
 

@@ -164,6 +164,7 @@ pub fn replica_in(
     let shards = processes.borrow()[&broker].shards.clone();
     let shards = shards.borrow();
     let mut open = shards.iter().flat_map(|one| one.shard.open_partitions());
-    let directory = directory(place);
-    open.find(|partition| partition.directory() == directory)
+    // A replacement keeps the directory of its hidden name.
+    let end = format!("-{}/{}", place.id, place.partition);
+    open.find(|partition| partition.directory().to_string_lossy().ends_with(&end))
 }
