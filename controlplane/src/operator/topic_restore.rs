@@ -360,7 +360,8 @@ async fn discard(client: &ControlClient, topic: TopicId) -> anyhow::Result<()> {
     let purge = Purge {
         topics: topics.clone(),
         index_max: u64::MAX,
-        includes_tiers: true,
+        // Otherwise every broker would overwrite its journal, for a topic without records.
+        includes_tiers: false,
     };
     client.call(DeleteTopics { topics }, ASK_TIME_MAX).await?;
     Ok(client.call(PurgeTopics(purge), ASK_TIME_MAX).await?)
