@@ -335,9 +335,13 @@ pub fn has_old_positions(
         StoredMembers::Consumer(consumers) => {
             let members = consumers.members.iter();
             let mut owned = members.flat_map(|it| it.assigned.iter().chain(&it.revoking));
-            // The name of a purged topic is no longer known.
+            // Until its next heartbeat, a member that owns the restored topic itself reads whichever
+            // log has the name. The name of a purged topic is no longer known.
             owned.any(|(topic, _)| {
-                succession.predecessors.contains(topic) || !image.is_live_or_retained(*topic)
+                let live = image.topics.get(topic).map(|it| it.name.as_str());
+                live.or_else(|| image.deleted_name(*topic)) == Some(name)
+                    || succession.predecessors.contains(topic)
+                    || !image.is_live_or_retained(*topic)
             })
         }
         // A share group has no topology, and its members have no positions.

@@ -17,7 +17,8 @@ pytestmark = pytest.mark.skipif(hosts.missing() is not None, reason=str(hosts.mi
 @pytest.fixture
 def site(tmp_path):
     (tmp_path / "store").mkdir()
-    with hosts.Network([]) as network, network.entered(), BackupSite(tmp_path / "cluster", 9092, 1, {"tiered_store": tmp_path / "store"}) as cluster:
+    store = {"tiered_store": tmp_path / "store"}
+    with hosts.Network([]) as network, network.entered(), BackupSite(tmp_path / "cluster", 9092, 1, store) as cluster:
         cluster.start_with_backup()
         yield cluster
 
@@ -69,7 +70,8 @@ def test_setup_gives_the_store_to_the_profile_and_to_every_host(tmp_path):
     assert result("setup", "b", "--dir", files)["hosts"] == ["a", "b"]
 
     store = {"tiered_store": "s3://bucket/it's", "tiered_checksums": "true"}
-    for path, keys_file in (("profile.toml", "store.keys"), ("a/broker.toml", "/etc/millrace/store.keys"), ("b/broker.toml", "/etc/millrace/store.keys")):
+    installed = "/etc/millrace/store.keys"
+    for path, keys_file in (("profile.toml", "store.keys"), ("a/broker.toml", installed), ("b/broker.toml", installed)):
         settings = tomllib.loads((files / path).read_text())
         assert {key: it for key, it in settings.items() if key.startswith("tiered")} == store | {"tiered_keys_file": keys_file}
         assert (files / path).with_name("store.keys").read_text() == keys.read_text()
