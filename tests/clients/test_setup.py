@@ -7,7 +7,7 @@ import tomllib
 
 import pytest
 
-from millrace_command import error, output, program, result
+from millrace_command import error, output, program, result, run
 from skips import needs
 
 HOSTS = ["a.example.com", "b.example.com", "10.0.0.3"]
@@ -141,7 +141,10 @@ CONVERSIONS = [
 @pytest.mark.parametrize("lines", CONVERSIONS, ids=range(len(CONVERSIONS)))
 def test_a_value_that_a_server_would_refuse_is_not_converted(lines):
     properties = "\n".join(it.lstrip("!") for it in lines.split())
-    converted = json.loads(output("convert", "-", "--json", stdin=properties.encode()))
+    done = run("convert", "-", "--json", stdin=properties.encode())
+    # A broker without its listeners would lose their security.
+    assert done.returncode == int("!listeners=" in lines), done
+    converted = json.loads(done.stdout)
     assert set(converted["not_converted"]) == {it[1:].partition("=")[0] for it in lines.split() if it.startswith("!")}
     assert converted["broker"].get("authorizer_class_name") == ("standard" if "authorizer.class.name" in lines else None)
 

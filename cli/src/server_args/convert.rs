@@ -6,7 +6,7 @@ use super::file::{LISTENER_PREFIX, setting};
 use super::kafka_keys::{EQUIVALENTS, ONE_DIRECTORY, dynamic_key, dynamic_value, unsupported};
 use crate::input;
 use crate::profile::Output;
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::{Args, Command};
 use config_tables::advice::broker_warning;
 use config_tables::topic_config::check_broker_config;
@@ -101,7 +101,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     arguments
         .output
         .format()
-        .print(&printable_lines(&text), &object)
+        .print(&printable_lines(&text), &object)?;
+    let has_listeners = converter.broker.iter().any(|it| it.name == "listeners");
+    ensure!(
+        !has_listeners || broker.contains_key("listeners"),
+        "the listeners are not converted, so the broker would listen on loopback in plaintext; \
+         correct them, and repeat the command"
+    );
+    Ok(())
 }
 
 /// A controller refuses an id that is not among its peers, as that of a pure broker is.
