@@ -110,13 +110,14 @@ fn find_origins(image: &MetadataImage, topics: &[TopicId]) -> BTreeSet<(TopicId,
 /// A copy that clients can use may have records of its own, whether or not its command has ended.
 fn cancel_loads(change: &mut Change, sources: &BTreeSet<TopicId>) -> Vec<(TopicId, String)> {
     let mut backup = change.image.backup.clone();
-    let is_cancelled = |topic: &TopicId, load: &mut TopicLoad| {
-        let record = change.image.topics.get(topic);
+    let is_cancelled = |(topic, load): &(&TopicId, &TopicLoad)| {
+        let record = change.image.topics.get(*topic);
         let is_unusable = !load.is_finished || record.is_some_and(|it| is_hidden(&it.name));
         is_unusable && sources.contains(&load.source)
     };
-    let cancelled = backup.loads.extract_if(.., is_cancelled);
-    let cancelled = Vec::from_iter(cancelled.map(|(topic, _)| topic));
+    let cancelled = backup.loads.iter().filter(is_cancelled);
+    let cancelled = Vec::from_iter(cancelled.map(|(topic, _)| *topic));
+    backup.loads.retain(|topic, _| !cancelled.contains(topic));
     if cancelled.is_empty() {
         return Vec::new();
     }

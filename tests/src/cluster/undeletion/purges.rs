@@ -218,7 +218,11 @@ impl Run {
             let cluster = &mut self.cluster;
             (cluster.bucket.as_ref().unwrap().is_faulty).set(now < calm_from);
             let values = values.borrow();
-            for broker in brokers.extract_if(.., |it| has_finished(cluster, *it, topics)) {
+            for broker in brokers.clone() {
+                if !has_finished(cluster, broker, topics) {
+                    continue;
+                }
+                brokers.remove(&broker);
                 let found = values.find_on(cluster, broker);
                 assert!(
                     found.is_empty(),
