@@ -215,6 +215,9 @@ def test_a_member_that_rejoins_in_the_background_commits_only_after_it_has_fetch
         return response["topics"][0]["partitions"][0]["error_code"]
 
     assert commit_error() == UNKNOWN_MEMBER_ID
+    # The member does not own this partition, so another client asks.
+    ask_coordinator(cluster, topic, "OffsetFetch", 7, topics=[{"name": topic, "partition_indexes": [9]}])
+    assert commit_error() == UNKNOWN_MEMBER_ID
     ask_coordinator(cluster, topic, "OffsetFetch", 7, topics=[{"name": topic, "partition_indexes": [0]}])
     assert commit_error() == 0
 

@@ -16,7 +16,11 @@ pub(super) fn discard(data: &Path, journals: Option<&Path>) {
     for partition in partitions {
         discard_files(&partition, "log");
     }
-    discard_files(journals.unwrap_or(&data.join("journal")), "journal");
+    // The last process may have had no `--journal-dir`.
+    discard_files(&data.join("journal"), "journal");
+    if let Some(directory) = journals {
+        discard_files(directory, "journal");
+    }
 }
 
 /// Recovery reports what cannot be listed or opened.

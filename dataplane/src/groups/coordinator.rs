@@ -187,8 +187,8 @@ impl<I: Io> Coordinator<I> {
             GroupQuestion::Depart(call, name, departure) => {
                 self.depart(&name, (from, call), &departure);
             }
-            GroupQuestion::CheckReader(call, name, sender) => {
-                self.check_reader(&name, (from, call), sender.as_ref());
+            GroupQuestion::CheckReader(call, name, reader) => {
+                self.check_reader(&name, (from, call), &reader);
             }
             GroupQuestion::DescribeConsumers(call, names) => {
                 peers.reply(from, call, self.describe_consumers(&names));

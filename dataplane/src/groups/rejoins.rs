@@ -76,7 +76,9 @@ async fn remove_members<I: Io>(
         .or_else(|| image.deleted_name(topic))
         .unwrap_or_default();
     let mut groups = load_pages(&services.peers, &shards).await?;
-    groups.retain(|it| has_old_positions(&it.members, image, name, succession));
+    // A topic that was created meanwhile must not pass for a purged one.
+    let newest = services.image();
+    groups.retain(|it| has_old_positions(&it.members, &newest, name, succession));
     let old = BTreeMap::from_iter(groups.iter().map(|it| (it.name.clone(), ids(&it.members))));
     for (group, members) in &old {
         let mut removed = coordinator.removed.borrow_mut();
@@ -86,16 +88,12 @@ async fn remove_members<I: Io>(
         let group = Printable(group);
         tracing::info!(%group, topic = name, "the group rejoins, because its topic was restored");
     }
-    let removed = remove_durably(services, coordinator, &shards, groups, &old).await;
+    remove_durably(services, coordinator, &shards, groups, &old).await?;
     let deadline = services.io.now().after_ms(HEARTBEAT_WAIT_MS);
-    while removed.is_ok()
-        && services.io.now() < deadline
-        && !coordinator.removed.borrow().are_all_aware()
-    {
+    while services.io.now() < deadline && !coordinator.removed.borrow().are_all_aware() {
         (services.io.sleep_until(services.io.now().after_ms(POLL_MS))).await;
     }
     coordinator.removed.borrow_mut().prune(services.io.now());
-    removed?;
     let report = SuccessionReport {
         topic,
         index: succession.index,

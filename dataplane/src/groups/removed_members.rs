@@ -48,13 +48,9 @@ impl RemovedMembers {
         self.unaware.remove(member);
     }
 
-    /// librdkafka does not say which member it is, so such a fetch counts for the whole group.
-    pub(super) fn note_offset_fetch(&mut self, group: &str, member: Option<&Name>) {
+    pub(super) fn note_offset_fetch(&mut self, group: &str, member: &str) {
         if let Some(stale) = self.stale.get_mut(group) {
-            match member {
-                Some(member) => drop(stale.remove(member)),
-                None => stale.clear(),
-            }
+            stale.remove(member);
         }
     }
 

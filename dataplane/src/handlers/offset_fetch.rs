@@ -9,7 +9,7 @@ use super::staleness::Staleness;
 use crate::coordination::ownership::check_coordinator;
 use crate::io::{Gather, Io};
 use crate::limits::ADMIN_ITEMS_MAX;
-use crate::messages::group::{GroupQuestion, Sender};
+use crate::messages::group::{GroupQuestion, Reader, Sender};
 use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
@@ -260,11 +260,8 @@ async fn fetch<I: Io>(
 ) -> Result<StableOffsets, ErrorCode> {
     check_coordinator(image, services.broker, wanted.group)?;
     let (group, which) = (wanted.group, selection(image, wanted, pace).await);
-    let is_restored = |(topic, _): &PartitionId| image.successions.contains_key(topic);
-    let names_restored =
-        matches!(&which, OffsetSelection::Partitions(all) if all.iter().any(is_restored));
-    if wanted.reader.is_some() || names_restored {
-        let question = |call, group| GroupQuestion::CheckReader(call, group, wanted.reader.clone());
+    if let Some(reader) = reader(image, wanted, &which) {
+        let question = |call, group| GroupQuestion::CheckReader(call, group, reader.clone());
         let may_know: Result<(), ErrorCode> =
             ask_coordinator(services, wanted.group, question).await?;
         may_know?;
@@ -276,6 +273,19 @@ async fn fetch<I: Io>(
         offsets: fetch_committed(services, group, which).await?,
         unstable: Vec::new(),
     })
+}
+
+/// `None` if the coordinator need not hear of the request.
+fn reader(image: &MetadataImage, wanted: &Wanted<'_>, which: &OffsetSelection) -> Option<Reader> {
+    if let Some(sender) = &wanted.reader {
+        return Some(Reader::Member(sender.clone()));
+    }
+    let OffsetSelection::Partitions(all) = which else {
+        return None;
+    };
+    let is_restored = |(topic, _): &PartitionId| image.successions.contains_key(topic);
+    let restored = Vec::from_iter(all.iter().copied().filter(is_restored));
+    (!restored.is_empty()).then_some(Reader::Unnamed(restored))
 }
 
 /// Also returns the partitions for which an open transaction has staged an offset (KIP-447).

@@ -141,12 +141,18 @@ pub fn directory(place: &Place) -> PathBuf {
     topic.join(place.partition.to_string())
 }
 
+/// It goes by the topic's id, because a replacement keeps the directory of its hidden name.
+fn is_directory_of(place: &Place, path: &Path) -> bool {
+    let end = format!("-{}/{}", place.id, place.partition);
+    path.starts_with(Path::new(DATA).join("topics")) && path.to_string_lossy().ends_with(&end)
+}
+
 /// A replica's files with this extension, oldest segment first.
 pub fn files(cluster: &Cluster, broker: BrokerId, place: &Place, extension: &str) -> Vec<PathBuf> {
-    let directory = directory(place);
     let mut paths = cluster.simulation.paths(&host(broker));
     paths.retain(|path| {
-        path.starts_with(&directory) && path.extension().is_some_and(|it| it == extension)
+        path.extension().is_some_and(|it| it == extension)
+            && path.ancestors().any(|it| is_directory_of(place, it))
     });
     paths
 }
@@ -164,7 +170,5 @@ pub fn replica_in(
     let shards = processes.borrow()[&broker].shards.clone();
     let shards = shards.borrow();
     let mut open = shards.iter().flat_map(|one| one.shard.open_partitions());
-    // A replacement keeps the directory of its hidden name.
-    let end = format!("-{}/{}", place.id, place.partition);
-    open.find(|partition| partition.directory().to_string_lossy().ends_with(&end))
+    open.find(|partition| is_directory_of(place, partition.directory()))
 }

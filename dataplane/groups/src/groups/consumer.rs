@@ -32,6 +32,7 @@ use crate::messages::group::{Commit, Name, Sender, Ticket};
 use control_api::groups::StoredConsumers;
 use control_api::groups::parts::ConsumersUpdate;
 use control_api::image::MetadataImage;
+use control_api::share::PartitionId;
 use std::cmp::Reverse;
 use wire::ErrorCode;
 
@@ -380,6 +381,10 @@ impl ConsumerGroup {
             Some(member) if member.classic.is_some() => Err(ErrorCode::IllegalGeneration),
             Some(_) => Err(ErrorCode::StaleMemberEpoch),
         }
+    }
+
+    pub fn owner(&self, partition: PartitionId) -> Option<&Name> {
+        self.members.owner(partition)
     }
 
     /// A commit from an earlier epoch is valid for partitions that the member has owned since that epoch (KIP-1251).

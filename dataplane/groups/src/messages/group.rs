@@ -11,6 +11,14 @@ use control_api::transactions::Producer;
 use std::sync::Arc;
 use wire::ErrorCode;
 
+/// Who fetches a group's offsets.
+#[derive(Clone)]
+pub enum Reader {
+    Member(Sender),
+    /// librdkafka does not say which member it is. It asks for these partitions of restored topics.
+    Unnamed(Vec<(TopicId, u32)>),
+}
+
 /// With the group's name.
 pub enum GroupQuestion {
     Join(CallId<JoinAnswer>, String, Box<Join>),
@@ -26,9 +34,8 @@ pub enum GroupQuestion {
     /// The next four are for the consumer protocol.
     Beat(CallId<BeatAnswer>, String, Box<Beat>),
     Depart(CallId<BeatAnswer>, String, Departure),
-    /// Whether the sender may know what the group has committed. Without one, it only tells the
-    /// coordinator that the group's offsets are fetched.
-    CheckReader(CallId<GroupAnswer>, String, Option<Sender>),
+    /// Whether the sender may know what the group has committed.
+    CheckReader(CallId<GroupAnswer>, String, Reader),
     DescribeConsumers(CallId<ConsumerDescriptions>, Vec<String>),
     /// The next three are for share groups and Streams groups.
     RosterHeartbeat(CallId<RosterAnswer>, String, Box<Heartbeat>),

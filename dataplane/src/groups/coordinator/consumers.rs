@@ -7,9 +7,10 @@ use crate::io::Io;
 use crate::messages::consumer_group::{
     Beat, BeatAnswer, ConsumerDescription, ConsumerDescriptions, Departure,
 };
-use crate::messages::group::{GroupAnswer, Sender, Ticket};
+use crate::messages::group::{GroupAnswer, Reader, Ticket};
 use crate::partition::placement::routes::ShardId;
 use crate::task::calls::CallId;
+use control_api::share::PartitionId;
 use std::rc::Rc;
 use wire::ErrorCode;
 
@@ -67,13 +68,16 @@ impl<I: Io> Coordinator<I> {
         &self,
         name: &str,
         (from, call): (ShardId, CallId<GroupAnswer>),
-        sender: Option<&Sender>,
+        reader: &Reader,
     ) {
         let peers = self.peers.clone();
         let reply = move |result| peers.reply(from, call, result);
-        let Some(sender) = sender else {
-            self.removed.borrow_mut().note_offset_fetch(name, None);
-            return reply(Ok(()));
+        let sender = match reader {
+            Reader::Member(sender) => sender,
+            Reader::Unnamed(partitions) => {
+                self.note_unnamed_reader(name, partitions);
+                return reply(Ok(()));
+            }
         };
         if self.is_unloaded(name) {
             return self.check_unknown_reader(name, reply);
@@ -85,9 +89,18 @@ impl<I: Io> Coordinator<I> {
         };
         let result = self.epoch(name).and_then(check);
         if result.is_ok() {
-            (self.removed.borrow_mut()).note_offset_fetch(name, Some(&sender.member_id));
+            (self.removed.borrow_mut()).note_offset_fetch(name, &sender.member_id);
         }
         reply(result);
+    }
+
+    /// It counts as the members that own these partitions.
+    fn note_unnamed_reader(&self, name: &str, partitions: &[PartitionId]) {
+        if let Some(Group::Consumer(group)) = self.groups.borrow().get(name).map(|it| &it.group) {
+            for owner in partitions.iter().filter_map(|it| group.owner(*it)) {
+                self.removed.borrow_mut().note_offset_fetch(name, owner);
+            }
+        }
     }
 
     /// A group that is not in memory is described as empty, at the epoch from which it would continue. The caller checks that it exists.

@@ -217,6 +217,10 @@ impl Members {
         (*owner.id == *id).then_some(owner.since)
     }
 
+    pub(super) fn owner(&self, partition: (TopicId, u32)) -> Option<&Name> {
+        self.owners.get(&partition).map(|it| &it.id)
+    }
+
     /// Adds a member under an unused id, without those of its partitions that another one owns.
     pub(super) fn add(&mut self, id: Name, mut member: Member, subscription: Subscription) {
         for partitions in [&mut member.assigned, &mut member.revoking] {
