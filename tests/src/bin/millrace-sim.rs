@@ -23,7 +23,7 @@ const USAGE: &str = "usage: scripts/sim [--seed S | --seeds A..B] [--steps N=20 
   --faults  optional fault kinds to draw from: all, none, or a list such as restore,bit-flip of retention, recycling,
             delete-records, unclean-election, restore, bit-flip, missing-file, hung-disk, full-disk, silent-connection, journal,
             compaction, transactions, balancing, tiering, shares, mirror, incident, shard-moves, small-budgets, backup,
-            wrong-clock and vanishing-directory
+            wrong-clock, vanishing-directory, undelete and controller-restore
   --always  kinds that every seed has, beside those that it draws
   --undo    runs histories of undeletions, replacements and purges of one name, with --steps of those
   --keep-going  runs the remaining seeds after one has failed

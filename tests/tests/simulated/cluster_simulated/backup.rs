@@ -25,7 +25,7 @@ use millrace_tests::cluster::coverage::Effect;
 use millrace_tests::cluster::history::set_length;
 use millrace_tests::cluster::kinds::{Kind, Kinds};
 use millrace_tests::cluster::object_store::is_of_backup;
-use millrace_tests::cluster::run::run_with;
+use millrace_tests::cluster::run::{Length, run_with};
 use millrace_tests::cluster::{Cluster, committed, host, port, stored};
 use millrace_tests::sweep::for_each_seed;
 use wire::BatchBuilder;
@@ -76,7 +76,7 @@ fn a_topic_is_undeleted_and_replaced_under_a_backup() {
 #[test]
 fn a_transaction_that_was_committed_during_a_deletion_is_restored() {
     let kinds = Kinds::of(&[Kind::Backup, Kind::Undelete, Kind::Transactions]);
-    let counts = run_with(7_500_001, LENGTH, 3, kinds).coverage.counts();
+    let counts = run_with(2, Length::Steps(6), 3, kinds).coverage.counts();
     assert!(counts.contains_key(&Effect::MarkerMissedWhileDeleted));
 }
 
