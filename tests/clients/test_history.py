@@ -203,7 +203,6 @@ def test_a_replacement_is_throttled_can_be_repeated_and_keeps_its_name_from_a_pr
     assert site.produce("prices", [30], 2) == [30, 30]
     configs = [it for it in topic_command(site, "config", "prices", "--export").splitlines() if not it.startswith("#")]
     assert configs == ["deletion.protection=true", "max.message.bytes=777777"]
-    assert "restored to this time already" in refusal(restore(site, "prices", before, "--replace", "--yes"))
 
     # The replaced topic also survives the loss of a broker.
     site.kill("broker", 3)

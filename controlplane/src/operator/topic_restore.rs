@@ -83,17 +83,12 @@ pub async fn restore_topic_at(
             it.at_ms == Some(request.at_ms) && sources.iter().any(|source| source.id == it.source)
         })
     };
-    // A repetition after the last change would take the records that were written since.
-    if let Some(topic) = image.topic(name).filter(|_| is_replacement && may_replace)
+    // The command was interrupted after its last change. Later, a repetition is a new restore.
+    if let Some(topic) = image.topic(name).filter(|_| is_replacement)
+        && image.has_pending_succession(topic.id)
         && (image.backup.loads.get(&topic.id)).is_some_and(|it| it.at_ms == Some(request.at_ms))
     {
-        ensure!(
-            !image.has_pending_succession(topic.id),
-            "it is restored already, but does not serve yet; see `millrace status`"
-        );
-        bail!(
-            "it is restored to this time already; to replace it once more, add a millisecond to --at"
-        );
+        bail!("it is restored already, but does not serve yet; see `millrace status`");
     }
     let begun = image.topic(&loading_name).filter(|it| is_own(it.id));
     let time = format_time(request.at_ms);
