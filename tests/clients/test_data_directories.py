@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import signal
 import tempfile
 from pathlib import Path
 
@@ -93,7 +94,11 @@ def test_no_cluster_forms_for_a_broker_that_has_data(tmp_path, controllers):
 @pytest.mark.parametrize("kind", ["broker", "controller"])
 @pytest.mark.parametrize("remove", [shutil.rmtree, lambda it: it.rename(f"{it}.moved")], ids=["removed", "moved"])
 def test_a_server_exits_when_its_directory_is_gone(single, kind, remove):
+    # A running server may create a file in a directory that is being removed, which fails the removal.
+    single.processes[kind, 1].send_signal(signal.SIGSTOP)
+    os.waitpid(single.processes[kind, 1].pid, os.WUNTRACED)
     remove(single.data / f"{kind}-1")
+    single.processes[kind, 1].send_signal(signal.SIGCONT)
     assert single.processes[kind, 1].wait(SECONDS_MAX) != 0
     assert f"removed, moved or unmounted while the {kind} ran" in single.log(kind)
 
