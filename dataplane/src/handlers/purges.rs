@@ -59,7 +59,7 @@ pub(super) async fn describe<I: Io>(
     Ok(entries)
 }
 
-/// As for a deleted topic's files, whoever knows an id needs no permission.
+/// As for a deleted topic's files, a request by topic id needs no permission.
 fn find(image: &MetadataImage, access: &Access<'_>, name_or_id: &str) -> Vec<TopicId> {
     let id = strays::parse_id(name_or_id);
     let matching = |is_wanted: &dyn Fn(&ErasedTopic) -> bool| {

@@ -1,6 +1,6 @@
 //! Purges topics under producers, consumers and transactions, while brokers crash and the store has
-//! outages. Whoever reports a purge as finished must have no record of the topic, and the history of
-//! the other topics must stay whole.
+//! outages. A broker or store that reports a purge as finished must have no record of the topic,
+//! and the history of the other topics must stay whole.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
