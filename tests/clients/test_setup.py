@@ -149,6 +149,13 @@ def test_a_value_that_a_server_would_refuse_is_not_converted(lines):
     assert converted["broker"].get("authorizer_class_name") == ("standard" if "authorizer.class.name" in lines else None)
 
 
+def test_commands_that_reach_no_cluster_read_no_profile(tmp_path, monkeypatch):
+    monkeypatch.setenv("MILLRACE_CLIENT_PROFILE", str(tmp_path / "missing.toml"))
+    assert b'id = "4"' in output("convert", "-", stdin=b"node.id=4\n")
+    assert result("setup", *HOSTS, "--dir", tmp_path / "cluster")["hosts"] == HOSTS
+    assert "cannot read the profile" in error("topic", "list")
+
+
 def test_the_id_of_a_pure_broker_is_not_given_to_a_controller():
     converted = json.loads(output("convert", "-", "--json", stdin=b"node.id=4\ncontroller.quorum.voters=1@a:9093\n"))
     assert (converted["broker"]["id"], converted["controller"]) == ("4", {"peers": "1=a:9093"})

@@ -7,7 +7,7 @@ use clap::ArgMatches;
 use clap::builder::TypedValueParser;
 use clap::parser::ValueSource;
 use process_support::parse;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The highest rank that names a cluster chooses it. Sources of one rank must agree.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,7 +67,9 @@ impl Sources {
     pub(crate) fn read(matches: &ArgMatches) -> Result<Sources> {
         let mut sources = Sources::default();
         let has_cluster = match matches.subcommand_name() {
-            None | Some("profile" | "dev" | "generate" | "completions") => false,
+            None | Some("profile" | "dev" | "setup" | "convert" | "generate" | "completions") => {
+                false
+            }
             Some("backup" | "restore") => flag(matches, "data").is_none(),
             Some(_) => true,
         };
@@ -185,17 +187,28 @@ impl Sources {
             self.has_current_profile = true;
             self.add_profile(name, Rank::CurrentProfile)?;
         } else {
-            match local::choose() {
-                Local::Profile(path) => self.add_profile(path, Rank::CurrentProfile)?,
-                Local::Contested { profile, reason } => {
-                    self.contested_local = Some(reason);
-                    self.add_profile(profile, Rank::CurrentProfile)?;
-                }
-                Local::Ignored(reason) => self.ignored_local = Some(reason),
-                Local::Absent => {}
-            }
+            self.add_local_cluster()?;
         }
         Ok(())
+    }
+
+    fn add_local_cluster(&mut self) -> Result<()> {
+        let (path, contested) = match local::choose() {
+            Local::Profile(path) => (path, None),
+            Local::Contested { profile, reason } => (profile, Some(reason)),
+            Local::Ignored(reason) => {
+                self.ignored_local = Some(reason);
+                return Ok(());
+            }
+            Local::Absent => return Ok(()),
+        };
+        let added = self.add_profile(path.clone(), Rank::CurrentProfile);
+        // A temporary cluster may have stopped and removed its files since it was found.
+        if added.is_err() && !Path::new(&path).exists() {
+            return self.add_local_cluster();
+        }
+        self.contested_local = contested;
+        added
     }
 }
 
