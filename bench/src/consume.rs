@@ -19,7 +19,7 @@ use kafka_client::connection::Connection;
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// HOST:PORT of any broker
-    #[arg(long)]
+    #[arg(long, value_parser = kafka_client::settings::parse_address)]
     bootstrap: String,
     /// Topic to consume
     #[arg(long)]

@@ -27,7 +27,7 @@ const GROUPS_READ_BACK_MAX: usize = 100;
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// HOST:PORT of any broker
-    #[arg(long)]
+    #[arg(long, value_parser = kafka_client::settings::parse_address)]
     bootstrap: String,
     /// Topic to commit offsets for, created if missing
     #[arg(long, default_value = "millrace-offsets")]

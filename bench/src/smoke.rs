@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
     /// HOST:PORT of any broker
-    #[arg(long)]
+    #[arg(long, value_parser = kafka_client::settings::parse_address)]
     bootstrap: String,
 }
 

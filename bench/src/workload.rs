@@ -16,7 +16,7 @@ const IN_FLIGHT_DEFAULT: u32 = 8;
 #[derive(Clone, Debug, clap::Args)]
 pub struct Workload {
     /// HOST:PORT of any broker
-    #[arg(long)]
+    #[arg(long, value_parser = kafka_client::settings::parse_address)]
     pub bootstrap: String,
     /// Name of the topic
     #[arg(long)]

@@ -178,12 +178,15 @@ pub fn parse_addresses(text: &str) -> Result<Addresses, String> {
 }
 
 /// Accepts what Kafka's clients accept: a prefix such as `PLAINTEXT://`, and a host without a port.
-fn parse_address(text: &str) -> Result<String, String> {
+pub fn parse_address(text: &str) -> Result<String, String> {
     let address = match text.split_once("://") {
         None => text,
         Some((scheme, address)) if PROTOCOLS.contains(&scheme.to_uppercase().as_str()) => address,
         Some((scheme, _)) => return Err(format!("{scheme} is not a security protocol")),
     };
+    if address.contains('@') {
+        return Err("expected HOST:PORT, without a login".to_owned());
+    }
     match address.rsplit_once(':').filter(|_| !address.ends_with(']')) {
         None if !address.is_empty() => Ok(format!("{text}:{PORT_DEFAULT}")),
         Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => Ok(text.into()),

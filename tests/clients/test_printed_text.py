@@ -59,6 +59,9 @@ def test_no_help_shows_the_login_of_a_profile(tmp_path):
         f"millrace-broker --controllers {URL}",
         f"millrace-controller serve --peers {URL}",
         f"millrace-bench smoke {URL}",
+        f"millrace-bench smoke --bootstrap {URL}",
+        f"millrace-bench produce --bootstrap shop:{PASSWORD}@127.0.0.1:1",
+        f"millrace topic list --bootstrap shop:{PASSWORD}@127.0.0.1:1",
     ],
 )
 def test_no_usage_error_shows_a_password(command):
