@@ -86,13 +86,17 @@ services:
       - -ec
       - |
         cd /var/lib/millrace-secret
-        if test -e /var/lib/millrace/broker/metadata.image; then
-          echo "broker-1 has data, so no new cluster is formed"
+        if ls /var/lib/millrace*/broker/metadata.image 2>/dev/null | grep -q .; then
+          echo "a broker has data, so no new cluster is formed"
         elif ! test -e formed; then
           millrace quorum init
         fi
         touch formed
-    volumes: ["broker-1:/var/lib/millrace", "secret:/var/lib/millrace-secret"]
+    volumes:
+      - broker-1:/var/lib/millrace
+      - broker-2:/var/lib/millrace-broker-2:ro
+      - broker-3:/var/lib/millrace-broker-3:ro
+      - secret:/var/lib/millrace-secret
     depends_on:
       controller-1: {condition: service_started}
       controller-2: {condition: service_started}

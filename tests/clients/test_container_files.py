@@ -200,6 +200,12 @@ def test_the_compose_file_with_one_broker_under_the_seccomp_profile(engine, tmp_
     # Nor does it after the loss of its own volume, while a broker has data.
     (engine.directory / "secret/formed").unlink()
     without_controllers.output(*services["init"]["command"])
+    # Any broker's data counts.
+    for name in ("broker-1", "broker-2"):
+        stop(processes[name])
+        (engine.directory / name / "broker/metadata.image").unlink()
+    (engine.directory / "secret/formed").unlink()
+    without_controllers.output(*services["init"]["command"])
 
 
 class Pod:
