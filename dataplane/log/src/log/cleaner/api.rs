@@ -306,6 +306,9 @@ impl<'a, I: Io> Cleaner<'a, I> {
         }
         let mut changed = current.borrow().clone();
         change(&mut changed);
+        // A restart must not forget what an earlier floor has removed. The next election or
+        // reconciliation lowers the floor again.
+        changed.floor = changed.floor.max(self.status.earlier_floor.get());
         let path = state.directory.join(CLEANER_FILE);
         state.io.replace_file(&path, changed.encode()).await?;
         change(&mut current.borrow_mut());

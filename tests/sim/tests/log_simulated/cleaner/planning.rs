@@ -239,6 +239,26 @@ fn a_removed_tombstone_is_still_reported_after_the_clock_has_gone_back() {
     .unwrap();
 }
 
+#[test]
+fn a_removed_tombstone_is_still_reported_after_an_election_and_a_restart() {
+    let world = simulation(1);
+    let io = world.boot(HOST);
+    io.run(async {
+        let log = log_with_a_tombstone(&io).await;
+        clean(&log).await;
+        expire_tombstones(&world, &log);
+        assert_eq!(clean(&log).await.removed_tombstones, 1);
+        log.cleaner().forget_cleaning_from(Offset(0));
+        // This pass stores the cleaner's state while the floor is low.
+        fill_segments(&io, &log, [3, 4]).await;
+        clean(&log).await;
+        log.close().await.unwrap();
+        let log = open(&io, compacted()).await;
+        assert!(log.cleaner().removed_tombstones_end() > Offset(1));
+    })
+    .unwrap();
+}
+
 struct Committed(Cell<Offset>);
 
 impl LogOwner for Committed {
