@@ -94,9 +94,7 @@ impl MetadataImage {
             sum(self.replica_states.iter().map(replica_state_entry)),
             archived_entry("store claims", &self.store_claims),
             archived_entry("backup", &self.backup),
-            sum(self.deleted_topics.keys().map(|id| self.deleted_entry(*id))),
-            sum((self.retained_topics.keys()).map(|id| self.retained_entry(*id))),
-            sum(self.deletions.keys().map(|id| self.deletion_entry(*id))),
+            sum((self.deleted_topics.iter()).map(|(id, _)| self.deleted_entries(id))),
             sum(self.successions.keys().map(|id| self.succession_entry(*id))),
             sum(self.undeletions.keys().map(|id| self.undeletion_entry(*id))),
             sum(self.erased_topics.keys().map(|id| self.erased_entry(*id))),
@@ -180,9 +178,9 @@ impl MetadataImage {
                 archived_entry("store claims", &self.store_claims)
             }
             MetadataEvent::BackupChanged(_) => archived_entry("backup", &self.backup),
-            MetadataEvent::DeletedTopicChanged { topic, .. } => self.deleted_entry(*topic),
-            MetadataEvent::RetainedTopicChanged { topic, .. } => self.retained_entry(*topic),
-            MetadataEvent::DeletionChanged { topic, .. } => self.deletion_entry(*topic),
+            MetadataEvent::DeletedTopicChanged { topic, .. }
+            | MetadataEvent::RetainedTopicChanged { topic, .. }
+            | MetadataEvent::DeletionChanged { topic, .. } => self.deleted_entries(*topic),
             MetadataEvent::SuccessionChanged { topic, .. } => self.succession_entry(*topic),
             MetadataEvent::UndeletionChanged { topic, .. } => self.undeletion_entry(*topic),
             MetadataEvent::ErasedTopicChanged { topic, .. } => self.erased_entry(*topic),
@@ -203,18 +201,14 @@ impl MetadataImage {
         archived_entry("mirrored topic", &record)
     }
 
-    fn deleted_entry(&self, id: TopicId) -> u64 {
-        let record = self.deleted_topics.get(&id).map(|it| (id, it.clone()));
-        archived_entry("deleted topic", &record)
-    }
-
-    fn retained_entry(&self, id: TopicId) -> u64 {
-        archived_entry("retained topic", &self.retained_topics.get(&id).cloned())
-    }
-
-    fn deletion_entry(&self, id: TopicId) -> u64 {
-        let record = self.deletions.get(&id).map(|it| (id, it.clone()));
-        archived_entry("deletion", &record)
+    fn deleted_entries(&self, id: TopicId) -> u64 {
+        let topic = self.deleted_topics.get(id).cloned().unwrap_or_default();
+        let entries = [
+            archived_entry("deleted topic", &topic.tiered.map(|it| (id, it))),
+            archived_entry("retained topic", &topic.retained),
+            archived_entry("deletion", &topic.deletion.map(|it| (id, it))),
+        ];
+        sum(entries.into_iter())
     }
 
     fn succession_entry(&self, id: TopicId) -> u64 {

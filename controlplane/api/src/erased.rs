@@ -31,9 +31,7 @@ pub enum ErasureStage {
 impl MetadataImage {
     /// Whether the topic is known to have been deleted, whether or not it can come back.
     pub fn is_deleted(&self, topic: TopicId) -> bool {
-        self.retained_topics.contains_key(&topic)
-            || self.deleted_topics.contains_key(&topic)
-            || self.erased_topics.contains_key(&topic)
+        self.deleted_topics.contains(topic) || self.erased_topics.contains_key(&topic)
     }
 
     pub fn knows_topic(&self, topic: TopicId) -> bool {

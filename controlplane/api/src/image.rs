@@ -6,6 +6,7 @@
 use crate::backup::{BackupImage, is_hidden};
 use crate::codec::{CodecError, check_level};
 use crate::compat::mirrored_topic::TopicChangedV1;
+use crate::deleted::DeletedTopics;
 use crate::erased::ErasedTopic;
 use crate::ids::{
     BrokerEpoch, BrokerId, Incarnation, LeaderEpoch, PartitionEpoch, Position, TopicId,
@@ -21,7 +22,7 @@ use crate::security::quota::{QuotaEntity, QuotaKey, QuotaValue};
 use crate::security::scram::{ScramCredential, ScramMechanism};
 use crate::security::{Endpoint, SecurityImage};
 use crate::succession::Succession;
-use crate::tiering::{DeletedTopic, StoreClaims};
+use crate::tiering::{StoreClaims, TieredTopic};
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,7 +74,7 @@ pub struct MetadataImage {
     /// Empty below [`Level::TIERING`].
     pub store_claims: StoreClaims,
     /// Empty below [`Level::TIERING`].
-    pub deleted_topics: Map<TopicId, DeletedTopic>,
+    pub deleted_topics: DeletedTopics,
     /// Empty below [`Level::MIRRORS`].
     pub mirrors: MirrorImage,
     /// Empty below [`Level::GUARDED_RESTORES`].
@@ -81,11 +82,7 @@ pub struct MetadataImage {
     /// Empty below [`Level::SAFE_DEFAULTS`].
     pub backup: BackupImage,
     /// Empty below [`Level::RETAINED_TOPICS`].
-    pub retained_topics: Map<TopicId, RetainedTopic>,
-    /// Empty below [`Level::RETAINED_TOPICS`].
     pub undeletions: Map<TopicId, Undeletion>,
-    /// Empty below [`Level::GUARDED_RESTORES`].
-    pub deletions: Map<TopicId, Deletion>,
     /// Empty below [`Level::GUARDED_RESTORES`].
     pub successions: Map<TopicId, Succession>,
 }
@@ -214,7 +211,7 @@ pub enum MetadataEvent {
     /// `None`: it was restored, or can no longer be.
     DeletedTopicChanged {
         topic: TopicId,
-        record: Option<DeletedTopic>,
+        record: Option<TieredTopic>,
     },
     /// `None`: newer ones have taken its place.
     ErasedTopicChanged {
@@ -237,9 +234,10 @@ pub enum MetadataEvent {
         topic: TopicId,
         record: Option<RetainedTopic>,
     },
+    /// It has no effect unless the topic can come back.
     DeletionChanged {
         topic: TopicId,
-        record: Option<Deletion>,
+        record: Deletion,
     },
     SuccessionChanged {
         topic: TopicId,
@@ -279,14 +277,14 @@ crate::formats! {
         104 EndpointsChanged { broker: BrokerId, endpoints: Vec<Endpoint> },
         105 ReplicaStateChanged { topic: TopicId, partition: u32, state: ReplicaState },
         106 StoreClaimsChanged(StoreClaims),
-        107 DeletedTopicChanged { topic: TopicId, record: Option<DeletedTopic> },
+        107 DeletedTopicChanged { topic: TopicId, record: Option<TieredTopic> },
         117 ErasedTopicChanged { topic: TopicId, record: Option<ErasedTopic> },
         108 MirrorChanged { name: String, record: Option<Mirror> },
         109 MirroredTopicChanged { topic: TopicId, record: Option<MirroredTopic> }
             was [1 below 12: TopicChangedV1],
         110 BackupChanged(BackupImage),
         111 RetainedTopicChanged { topic: TopicId, record: Option<RetainedTopic> },
-        114 DeletionChanged { topic: TopicId, record: Option<Deletion> },
+        114 DeletionChanged { topic: TopicId, record: Deletion },
         115 SuccessionChanged { topic: TopicId, record: Option<Succession> },
         112 UndeletionChanged { topic: TopicId, record: Option<Undeletion> },
         113 ManualTopicSet { topic: TopicId, is_manual: bool },
@@ -442,18 +440,15 @@ impl MetadataImage {
             }
             MetadataEvent::BackupChanged(backup) => self.backup.clone_from(backup),
             MetadataEvent::StoreClaimsChanged(claims) => self.store_claims = *claims,
-            MetadataEvent::DeletedTopicChanged { topic, record } => match record {
-                Some(record) => self.deleted_topics.insert(*topic, record.clone()),
-                None => drop(self.deleted_topics.remove(topic)),
-            },
-            MetadataEvent::RetainedTopicChanged { topic, record } => match record {
-                Some(record) => self.retained_topics.insert(*topic, record.clone()),
-                None => drop(self.retained_topics.remove(topic)),
-            },
-            MetadataEvent::DeletionChanged { topic, record } => match record {
-                Some(record) => self.deletions.insert(*topic, record.clone()),
-                None => drop(self.deletions.remove(topic)),
-            },
+            MetadataEvent::DeletedTopicChanged { topic, record } => {
+                (self.deleted_topics).change(*topic, |it| it.tiered.clone_from(record));
+            }
+            MetadataEvent::RetainedTopicChanged { topic, record } => {
+                (self.deleted_topics).change(*topic, |it| it.retained.clone_from(record));
+            }
+            MetadataEvent::DeletionChanged { topic, record } => {
+                (self.deleted_topics).change(*topic, |it| it.deletion = Some(record.clone()));
+            }
             MetadataEvent::SuccessionChanged { topic, record } => match record {
                 Some(record) => self.successions.insert(*topic, record.clone()),
                 None => drop(self.successions.remove(topic)),

@@ -12,6 +12,7 @@ pub mod clock;
 pub mod codec;
 pub mod compat;
 pub mod cordon;
+pub mod deleted;
 mod digest;
 pub mod erased;
 pub mod failures;

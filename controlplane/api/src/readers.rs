@@ -91,7 +91,7 @@ impl Readers {
 
     /// Those at its deletion, for a deleted topic. `None` if nothing is left of it.
     pub fn of_topic(image: &MetadataImage, topic: TopicId) -> Option<Readers> {
-        if let Some(deletion) = image.deletions.get(&topic) {
+        if let Some(deletion) = image.deleted_topics.deletion(topic) {
             return Some(deletion.readers.clone());
         }
         let live = image.topics.get(&topic).map(|it| it.name.as_str());

@@ -68,13 +68,12 @@ pub struct Purge {
 impl MetadataImage {
     /// Whether the topic exists or can be undeleted.
     pub fn is_live_or_retained(&self, topic: TopicId) -> bool {
-        self.topics.contains_key(&topic) || self.retained_topics.contains_key(&topic)
+        self.topics.contains_key(&topic) || self.deleted_topics.is_retained(topic)
     }
 
     /// The name that a deleted topic had, if it can come back.
     pub fn deleted_name(&self, topic: TopicId) -> Option<&str> {
-        let retained = self.retained_topics.get(&topic).map(|it| &*it.record.name);
-        retained.or_else(|| Some(&*self.deleted_topics.get(&topic)?.name))
+        Some(self.deleted_topics.get(topic)?.name_and_index().0)
     }
 
     /// The last deleted topic with this name or id, and the index of its deletion.
@@ -98,10 +97,9 @@ impl MetadataImage {
     /// The deleted topics that can come back, each with its name and the index of its deletion.
     /// Those that are not retained have only their records in tiered storage.
     pub fn restorable_topics(&self) -> impl Iterator<Item = (TopicId, &str, u64)> {
-        let retained = self.retained_topics.iter();
-        let retained = retained.map(|(id, it)| (*id, it.record.name.as_str(), it.index));
-        let tiered = self.deleted_topics.iter();
-        let tiered = tiered.filter(|(id, _)| !self.retained_topics.contains_key(id));
-        retained.chain(tiered.map(|(id, it)| (*id, it.name.as_str(), it.index)))
+        self.deleted_topics.iter().map(|(id, topic)| {
+            let (name, index) = topic.name_and_index();
+            (id, name, index)
+        })
     }
 }

@@ -4,12 +4,15 @@
 
 use crate::codec::{CodecError, check_level};
 use crate::compat::mirrored_topic;
+use crate::deleted::{DeletedTopic, DeletedTopics};
 use crate::ids::{BrokerEpoch, BrokerId, Incarnation, LeaderEpoch, PartitionEpoch, TopicId};
 use crate::image::{BrokerRecord, CoordinatorRecord, MetadataImage, PartitionRecord, TopicRecord};
 use crate::level::{Level, Levels};
 use crate::mirror::MirrorImage;
+use crate::retained::{Deletion, RetainedTopic};
 use crate::sections::{SectionId, Sectioned, Sections};
 use crate::security::SecurityImage;
+use crate::tiering::TieredTopic;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -68,7 +71,8 @@ impl Sectioned for MetadataImage {
         sections.put(ENDPOINTS, &self.security.endpoints);
         sections.put(REPLICA_STATES, &self.replica_states);
         sections.put(STORE_CLAIMS, &self.store_claims);
-        sections.put(DELETED_TOPICS, &self.deleted_topics);
+        let deleted = &self.deleted_topics;
+        sections.put(DELETED_TOPICS, &part_of(deleted, |it| &it.tiered));
         sections.put(ERASED_TOPICS, &self.erased_topics);
         sections.put(MIRRORS, &self.mirrors.by_name);
         if self.feature_level < Level::SAFE_DEFAULTS {
@@ -79,8 +83,8 @@ impl Sectioned for MetadataImage {
         }
         sections.put(BACKUP, &self.backup);
         sections.put(DEFAULT_MIN_ISRS, &self.default_min_isrs);
-        sections.put(RETAINED_TOPICS, &self.retained_topics);
-        sections.put(DELETIONS, &self.deletions);
+        sections.put(RETAINED_TOPICS, &part_of(deleted, |it| &it.retained));
+        sections.put(DELETIONS, &part_of(deleted, |it| &it.deletion));
         sections.put(SUCCESSIONS, &self.successions);
         sections.put(UNDELETIONS, &self.undeletions);
         sections.put(MANUAL_TOPICS, &self.manual_topics);
@@ -123,21 +127,43 @@ impl Sectioned for MetadataImage {
             restore: sections.take(RESTORE)?,
             replica_states: sections.take(REPLICA_STATES)?,
             store_claims: sections.take(STORE_CLAIMS)?,
-            deleted_topics: sections.take(DELETED_TOPICS)?,
+            deleted_topics: take_deleted_topics(sections)?,
             erased_topics: sections.take(ERASED_TOPICS)?,
             mirrors: MirrorImage {
                 by_name: sections.take(MIRRORS)?,
                 topics: mirrored_topics,
             },
             backup: sections.take(BACKUP)?,
-            retained_topics: sections.take(RETAINED_TOPICS)?,
-            deletions: sections.take(DELETIONS)?,
             successions: sections.take(SUCCESSIONS)?,
             undeletions: sections.take(UNDELETIONS)?,
             manual_topics: sections.take(MANUAL_TOPICS)?,
             ..parts.into()
         })
     }
+}
+
+/// The list of deleted topics is stored as one section for each field of its entries.
+fn part_of<T: Clone>(
+    topics: &DeletedTopics,
+    field: impl Fn(&DeletedTopic) -> &Option<T>,
+) -> BTreeMap<TopicId, T> {
+    let parts = topics.iter();
+    let parts = parts.filter_map(|(id, it)| Some((id, field(it).clone()?)));
+    parts.collect()
+}
+
+fn take_deleted_topics(sections: &mut Sections) -> Result<DeletedTopics, CodecError> {
+    let mut topics = DeletedTopics::default();
+    for (id, tiered) in sections.take::<BTreeMap<TopicId, TieredTopic>>(DELETED_TOPICS)? {
+        topics.change(id, |it| it.tiered = Some(tiered));
+    }
+    for (id, retained) in sections.take::<BTreeMap<TopicId, RetainedTopic>>(RETAINED_TOPICS)? {
+        topics.change(id, |it| it.retained = Some(retained));
+    }
+    for (id, deletion) in sections.take::<BTreeMap<TopicId, Deletion>>(DELETIONS)? {
+        topics.change(id, |it| it.deletion = Some(deletion));
+    }
+    Ok(topics)
 }
 
 type Configs = BTreeMap<String, String>;

@@ -120,7 +120,7 @@ pub struct ClaimRenewal {
 
 /// A deleted tiered topic whose objects are kept, so that it can be restored.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug, PartialEq, Eq)]
-pub struct DeletedTopic {
+pub struct TieredTopic {
     pub name: String,
     pub configs: BTreeMap<String, String>,
     pub replication_factor: i16,

@@ -12,6 +12,7 @@ use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, Reques
 use control_api::readers::{Reader, ReaderPolicy, Readers};
 use control_api::retained::{Deleter, Deletion};
 use control_api::succession::{NameAssignment, Succession, SuccessionReport, UnknownEnd};
+use control_api::tiering::TieredTopic;
 
 pub(super) const STATE: &str = "state-MetaState-Succession.6";
 const OTHER: TopicId = TopicId([8; 16]);
@@ -111,7 +112,7 @@ pub(super) fn events() -> [MetadataEvent; 2] {
     [
         MetadataEvent::DeletionChanged {
             topic: OTHER,
-            record: Some(deletion),
+            record: deletion,
         },
         MetadataEvent::SuccessionChanged {
             topic: TOPIC,
@@ -128,7 +129,17 @@ fn the_sections_of_deletions_and_successions_are_still_read() {
         term: 9,
         index: 1_000,
     };
+    let tiered = TieredTopic {
+        name: "other".to_owned(),
+        configs: Default::default(),
+        replication_factor: 1,
+        index: 90,
+        deleted_ms: 5,
+        partitions: Vec::new(),
+    };
+    (image.deleted_topics).change(OTHER, |it| it.tiered = Some(tiered));
     image.apply(at, &events());
+    assert!(image.deleted_topics.deletion(OTHER).is_some());
     let state = MetaState::of(image);
     let bytes = codec::encode_at(Level::GUARDED_RESTORES, &state);
     assert_eq!(golden(STATE, || bytes.clone()), bytes);

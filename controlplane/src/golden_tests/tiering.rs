@@ -6,8 +6,8 @@ use control_api::ids::LeaderEpoch;
 use control_api::image::MetadataEvent;
 use control_api::message::{CommittedOffset, Request, Response};
 use control_api::tiering::{
-    ClaimRenewal, DeletedTopic, Extent, ManifestSummary, ObjectId, OffsetPage, RemoteLog,
-    StoreClaim, StoreClaims, TierChange, TopicRestore,
+    ClaimRenewal, Extent, ManifestSummary, ObjectId, OffsetPage, RemoteLog, StoreClaim,
+    StoreClaims, TierChange, TieredTopic, TopicRestore,
 };
 
 pub(super) const IMAGE: &str = "image-MetadataImage-Tiering.3";
@@ -109,7 +109,7 @@ pub(super) fn events() -> Vec<MetadataEvent> {
             start: 150,
             manifest,
         });
-    let record = DeletedTopic {
+    let record = TieredTopic {
         name: "orders".to_owned(),
         configs: [("remote.storage.enable".to_owned(), "true".to_owned())].into(),
         replication_factor: 3,

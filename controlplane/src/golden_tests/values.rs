@@ -447,8 +447,6 @@ pub(super) fn events() -> Vec<MetadataEvent> {
 
 pub(super) fn image() -> MetadataImage {
     MetadataImage {
-        retained_topics: Default::default(),
-        deletions: Default::default(),
         successions: Default::default(),
         erased_topics: Default::default(),
         undeletions: Default::default(),

@@ -44,10 +44,8 @@ impl<B: Backend> Handler<Status> for Handlers<B> {
                 // Operator commands of earlier releases would refuse these sections.
                 replica_states: Map::default(),
                 store_claims: Default::default(),
-                deleted_topics: Map::default(),
-                retained_topics: Map::default(),
+                deleted_topics: Default::default(),
                 undeletions: Map::default(),
-                deletions: Map::default(),
                 successions: backend.meta(|state| {
                     let pending = state.image().pending_successions();
                     pending.map(|(id, it)| (id, it.clone())).collect()

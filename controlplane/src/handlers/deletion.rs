@@ -123,7 +123,7 @@ impl<B: Backend> Handlers<B> {
         let image = self.0.meta(|state| state.image().clone());
         let retention_ms = DeletionConfig::resolve(image.broker_configs.get(&None)).retention_ms;
         let now_ms = self.clock_bounds().map_or(0, |it| it.earliest_ms);
-        let retained = image.retained_topics.values();
+        let retained = image.deleted_topics.all_retained();
         let expired = retained
             .filter(|it| retention_ms == 0 || now_ms.saturating_sub(it.deleted_ms) >= retention_ms);
         let expired = Vec::from_iter(expired.map(|it| &it.record));
@@ -146,8 +146,7 @@ impl<B: Backend> Handlers<B> {
     fn warn_of_lost_topics(&self, before: &MetadataImage, reason: &str) {
         let after = self.0.meta(|state| state.image().clone());
         for (id, topic, _) in before.restorable_topics() {
-            let stays = after.is_live_or_retained(id) || after.deleted_topics.contains_key(&id);
-            if !stays {
+            if !after.topics.contains_key(&id) && !after.deleted_topics.contains(id) {
                 warn!(topic, %id, reason, "a deleted topic can no longer be restored");
             }
         }

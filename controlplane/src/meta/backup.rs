@@ -189,7 +189,7 @@ fn begin_load(
             "too many topics are being restored; wait for one, repeat its interrupted command, or purge it",
         );
     }
-    let deleted = change.image.retained_topics.get(&load.source);
+    let deleted = change.image.deleted_topics.retained(load.source);
     let deleted = deleted.filter(|_| load.at_ms.is_some());
     let live = change.image.topics.get(&load.source);
     let source = live.or(deleted.map(|it| &it.record));

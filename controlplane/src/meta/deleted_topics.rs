@@ -8,7 +8,7 @@ use control_api::message::{ControlError, NewTopic};
 use control_api::readers::Readers;
 use control_api::retained::{Deleter, Deletion};
 use control_api::succession::NameAssignment;
-use control_api::tiering::{DeletedTopic, TopicRestore};
+use control_api::tiering::{TieredTopic, TopicRestore};
 
 const NAMES_SHOWN_MAX: usize = 20;
 
@@ -23,7 +23,7 @@ pub(super) fn keep(change: &mut Change, topic: &TopicRecord) {
         return;
     }
     let factor = topics::replication_factor(change, topic);
-    let record = DeletedTopic {
+    let record = TieredTopic {
         name: topic.name.clone(),
         configs: topic.configs.clone(),
         replication_factor: i16::try_from(factor).unwrap_or(i16::MAX),
@@ -40,11 +40,10 @@ pub(super) fn keep(change: &mut Change, topic: &TopicRecord) {
 /// Gives up the topics whose restore window and retention have ended. Brokers then delete the objects.
 pub(super) fn expire(change: &mut Change, window_ms: u64) {
     let now_ms = change.image.store_claims.elapsed_ms;
-    for (id, record) in change.image.deleted_topics.clone().iter() {
-        if record.deleted_ms.saturating_add(window_ms) <= now_ms
-            && !change.image.retained_topics.contains_key(id)
-        {
-            set(change, *id, None);
+    let has_ended = |it: &TieredTopic| it.deleted_ms.saturating_add(window_ms) <= now_ms;
+    for (id, topic) in change.image.deleted_topics.clone().iter() {
+        if topic.retained.is_none() && topic.tiered.as_ref().is_some_and(has_ended) {
+            set(change, id, None);
         }
     }
 }
@@ -72,7 +71,7 @@ pub(super) fn restore(
     }
     let found = change.image.find_deleted(&wanted.name);
     let (topic, _) = found.ok_or_else(|| not_found(change.image))?;
-    if let Some(retained) = change.image.retained_topics.get(&topic) {
+    if let Some(retained) = change.image.deleted_topics.retained(topic) {
         topics::check_name(change.image, &wanted.new_name)?;
         topics::check_capacity(change, retained.record.partitions.len())?;
     }
@@ -81,7 +80,8 @@ pub(super) fn restore(
 
 /// Whether there are enough brokers for a topic that has only its remote tier.
 pub(super) fn check_placement(change: &Change, topic: TopicId) -> Result<(), ControlError> {
-    let deleted = &change.image.deleted_topics[&topic];
+    let deleted = change.image.deleted_topics.tiered(topic);
+    let deleted = deleted.ok_or(ControlError::UnknownTopic)?;
     placement::place(change, 1, deleted.replication_factor).map(drop)
 }
 
@@ -93,13 +93,14 @@ pub(super) fn bring_back(
     first_epoch: Option<LeaderEpoch>,
 ) -> Result<TopicRecord, ControlError> {
     let id = wanted.topic;
-    if let Some(mut retained) = change.image.retained_topics.get(&id).cloned() {
+    if let Some(mut retained) = change.image.deleted_topics.retained(id).cloned() {
         if let Some(configs) = &wanted.configs {
             retained.record.configs.clone_from(configs);
         }
         return retained::undelete(change, retained, &wanted.name, wanted.token, first_epoch);
     }
-    let deleted = change.image.deleted_topics[&id].clone();
+    let deleted = change.image.deleted_topics.tiered(id).cloned();
+    let deleted = deleted.ok_or(ControlError::UnknownTopic)?;
     let new = NewTopic {
         name: wanted.name.clone(),
         id: wanted.token,
@@ -130,9 +131,8 @@ fn not_found(image: &MetadataImage) -> ControlError {
     })
 }
 
-pub(super) fn set(change: &mut Change, topic: TopicId, record: Option<DeletedTopic>) {
+pub(super) fn set(change: &mut Change, topic: TopicId, record: Option<TieredTopic>) {
     change.push(MetadataEvent::DeletedTopicChanged { topic, record });
-    forget_deletion(change, topic);
 }
 
 /// Stores who may read the topic now. It has no effect unless the topic can come back.
@@ -141,15 +141,7 @@ pub(super) fn note_deletion(change: &mut Change, topic: TopicId, by: &Deleter) {
         by: by.clone(),
         readers: Readers::of_name(change.image, name).bounded(),
     });
-    if record.is_some() {
-        change.push(MetadataEvent::DeletionChanged { topic, record });
-    }
-}
-
-/// It has no effect while the topic can come back.
-pub(super) fn forget_deletion(change: &mut Change, topic: TopicId) {
-    if change.image.deletions.contains_key(&topic) && change.image.deleted_name(topic).is_none() {
-        let record = None;
+    if let Some(record) = record {
         change.push(MetadataEvent::DeletionChanged { topic, record });
     }
 }

@@ -94,7 +94,7 @@ pub(super) fn purge(change: &mut Change, wanted: &Purge) -> Result<(), ControlEr
 fn find_origins(image: &MetadataImage, topics: &[TopicId]) -> BTreeSet<(TopicId, TopicId)> {
     let mut origins = BTreeSet::new();
     for topic in topics {
-        let deleted = image.deleted_topics.get(topic).into_iter();
+        let deleted = image.deleted_topics.tiered(*topic).into_iter();
         let tiers = deleted
             .flat_map(|it| &it.partitions)
             .filter_map(|(_, remote)| *remote);

@@ -8,7 +8,7 @@ use control_api::level::Level;
 use control_api::retained::Deleter;
 use std::collections::BTreeMap;
 
-/// They keep each list of deleted topics below about 10 MB.
+/// They keep each part of the list of deleted topics below about 10 MB.
 const TOPICS_MAX: usize = 1_000;
 const PARTITIONS_MAX: usize = 50_000;
 /// A deleter with less than a hundredth of a limit is no cause of the excess. Otherwise, among a
@@ -32,8 +32,8 @@ pub(super) fn enforce_limits(change: &mut Change) {
 
 pub(super) fn evict_retained(change: &mut Change) {
     let choose = |image: &MetadataImage| {
-        let all = image.retained_topics.iter().map(|(id, it)| Candidate {
-            id: *id,
+        let all = image.deleted_topics.all_retained().map(|it| Candidate {
+            id: it.record.id,
             index: it.index,
             partitions: it.record.partitions.len(),
         });
@@ -46,8 +46,8 @@ pub(super) fn evict_retained(change: &mut Change) {
 
 pub(super) fn evict_tiered(change: &mut Change) {
     let choose = |image: &MetadataImage| {
-        let all = image.deleted_topics.iter().map(|(id, it)| Candidate {
-            id: *id,
+        let all = image.deleted_topics.all_tiered().map(|(id, it)| Candidate {
+            id,
             index: it.index,
             partitions: it.partitions.len(),
         });
@@ -67,7 +67,12 @@ fn choose_victim(image: &MetadataImage, mut all: Vec<Candidate>) -> Option<Topic
         return None;
     }
     let unknown = Deleter::default();
-    let deleter = |it: &Candidate| image.deletions.get(&it.id).map_or(&unknown, |it| &it.by);
+    let deleter = |it: &Candidate| {
+        image
+            .deleted_topics
+            .deletion(it.id)
+            .map_or(&unknown, |it| &it.by)
+    };
     let weight = |it: &Candidate| if counts_partitions { it.partitions } else { 1 };
     let limit = if counts_partitions {
         PARTITIONS_MAX

@@ -123,20 +123,19 @@ pub(super) fn forget(change: &mut Change, topic: TopicId) {
 
 fn end_retention(change: &mut Change, topic: TopicId) {
     change.unpublished.retained.remove(&topic);
-    if change.image.retained_topics.contains_key(&topic) {
+    if change.image.deleted_topics.is_retained(topic) {
         let record = None;
         change.push(MetadataEvent::RetainedTopicChanged { topic, record });
     }
-    deleted_topics::forget_deletion(change, topic);
 }
 
 pub(super) fn purge(change: &mut Change, purge: &Purge) {
     let is_seen = |index: u64| index <= purge.index_max;
     for topic in &purge.topics {
-        if (change.image.retained_topics.get(topic)).is_some_and(|it| is_seen(it.index)) {
+        if (change.image.deleted_topics.retained(*topic)).is_some_and(|it| is_seen(it.index)) {
             forget(change, *topic);
         }
-        let tiers = change.image.deleted_topics.get(topic);
+        let tiers = change.image.deleted_topics.tiered(*topic);
         if purge.includes_tiers && tiers.is_some_and(|it| is_seen(it.index)) {
             deleted_topics::set(change, *topic, None);
         }
@@ -145,17 +144,23 @@ pub(super) fn purge(change: &mut Change, purge: &Purge) {
 
 /// The broker has another disk, or an older copy of its own.
 pub(super) fn note_emptied(change: &mut Change, broker: BrokerId, cause: LossCause) {
-    for topic in change.image.retained_topics.keys() {
-        let saved = change.unpublished.retained.get_or_default(*topic);
+    for retained in change.image.deleted_topics.all_retained() {
+        let saved = change
+            .unpublished
+            .retained
+            .get_or_default(retained.record.id);
         saved.emptied.insert(broker, cause);
     }
 }
 
 pub(super) fn note_power_loss(change: &mut Change, broker: BrokerId) {
     let by_default = configs::cache_writes_by_default(change.image);
-    for (topic, retained) in change.image.retained_topics.iter() {
+    for retained in change.image.deleted_topics.all_retained() {
         if configs::caches_writes(&retained.record, by_default) {
-            let saved = change.unpublished.retained.get_or_default(*topic);
+            let saved = change
+                .unpublished
+                .retained
+                .get_or_default(retained.record.id);
             saved.interrupted.insert(broker);
         }
     }
@@ -171,7 +176,7 @@ pub(super) fn record_markers(
         if change.image.topics.contains_key(&topic) {
             return Err(ControlError::TopicExists);
         }
-        let retained = change.image.retained_topics.get(&topic);
+        let retained = change.image.deleted_topics.retained(topic);
         if let Some(retained) = retained.filter(|it| (number as usize) < it.record.partitions.len())
         {
             let missed = &mut changed
@@ -327,7 +332,7 @@ fn replace_removed_brokers(
 }
 
 fn restore_tiers(change: &mut Change, topic: TopicId) {
-    let Some(deleted) = change.image.deleted_topics.get(&topic).cloned() else {
+    let Some(deleted) = change.image.deleted_topics.tiered(topic).cloned() else {
         return;
     };
     for (number, (_, remote)) in (0..).zip(deleted.partitions) {

@@ -46,7 +46,7 @@ pub(super) fn assign_name(
     readers.map_err(ControlError::PolicyViolation)?;
     let mut predecessors = find_predecessors(change.image, &wanted.name, incoming.named_until);
     check_ends_available(change.image, &predecessors, incoming.partitions)?;
-    let is_retained = is_live || change.image.retained_topics.contains_key(&wanted.topic);
+    let is_retained = is_live || change.image.deleted_topics.is_retained(wanted.topic);
     if !is_retained {
         deleted_topics::check_placement(change, wanted.topic)?;
     }
@@ -98,7 +98,7 @@ pub(super) fn assign_name(
 
 fn find_incoming(image: &MetadataImage, wanted: &NameAssignment) -> Result<Incoming, ControlError> {
     let named_until = |name: &str, index: u64| if name == wanted.name { index } else { 0 };
-    if let Some(retained) = image.retained_topics.get(&wanted.topic) {
+    if let Some(retained) = image.deleted_topics.retained(wanted.topic) {
         return Ok(Incoming {
             partitions: retained.record.partitions.len(),
             last_epoch: last_epoch(&retained.record),
@@ -106,7 +106,7 @@ fn find_incoming(image: &MetadataImage, wanted: &NameAssignment) -> Result<Incom
             named_until: named_until(&retained.record.name, retained.index),
         });
     }
-    if let Some(tiered) = image.deleted_topics.get(&wanted.topic) {
+    if let Some(tiered) = image.deleted_topics.tiered(wanted.topic) {
         let epochs = tiered.partitions.iter().map(|(epoch, _)| *epoch);
         return Ok(Incoming {
             partitions: tiered.partitions.len(),
@@ -169,14 +169,17 @@ fn check_replaced(
 
 /// The retained topics that gave up the name after this index.
 fn find_predecessors(image: &MetadataImage, name: &str, after: u64) -> Vec<TopicId> {
-    let retained = image.retained_topics.values();
+    let retained = image.deleted_topics.all_retained();
     let named = retained.filter(|it| it.record.name == name && it.index > after);
     named.map(|it| it.record.id).collect()
 }
 
 fn unknown_ends(image: &MetadataImage, topics: &[TopicId], count: usize) -> Vec<UnknownEnd> {
     let mut all = Vec::new();
-    for retained in topics.iter().filter_map(|id| image.retained_topics.get(id)) {
+    for retained in topics
+        .iter()
+        .filter_map(|id| image.deleted_topics.retained(*id))
+    {
         for (number, record) in (0..).zip(&retained.record.partitions).take(count) {
             let mut holders = record.in_sync.clone();
             if holders.is_empty() {
@@ -228,7 +231,7 @@ fn plan(
     }
     let retained = predecessors
         .iter()
-        .filter_map(|id| image.retained_topics.get(id));
+        .filter_map(|id| image.deleted_topics.retained(*id));
     let last = retained
         .map(|it| last_epoch(&it.record))
         .fold(own_epoch, Ord::max);
@@ -293,7 +296,7 @@ pub(super) fn review(change: &mut Change) {
     for (topic, mut succession) in Vec::from_iter(pending.map(|(id, it)| (id, it.clone()))) {
         succession.unknown_ends.retain_mut(|it| {
             (it.holders).retain(|id| !change.unpublished.removed_brokers.contains(id));
-            !it.holders.is_empty() && change.image.retained_topics.contains_key(&it.partition.0)
+            !it.holders.is_empty() && change.image.deleted_topics.is_retained(it.partition.0)
         });
         set(change, topic, Some(succession));
     }

@@ -152,7 +152,7 @@ pub(super) fn remove(
     let deleted_max = change.rules.deleted_topics_max;
     change.unpublished.forget_topic(id, deleted_max);
     change.integrity.forget_topic(id);
-    if !change.image.retained_topics.contains_key(&id) {
+    if !change.image.deleted_topics.is_retained(id) {
         retained::forget(change, id);
     }
     Ok(record)

@@ -193,7 +193,7 @@ fn find_sources<'a>(
     image: &'a MetadataImage,
     request: &TimeRestoreRequest<'_>,
 ) -> anyhow::Result<Vec<&'a TopicRecord>> {
-    let mut deleted = Vec::from_iter(image.retained_topics.values());
+    let mut deleted = Vec::from_iter(image.deleted_topics.all_retained());
     if let Some(id) = request.source {
         let source = deleted.iter().find(|it| it.record.id.to_string() == id);
         return Ok(vec![

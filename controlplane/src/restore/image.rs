@@ -144,12 +144,13 @@ fn raise(mut image: MetadataImage) -> Option<MetadataImage> {
             raise_partition(partition, image.feature_level)?;
         }
     }
-    for id in Vec::from_iter(image.retained_topics.keys().copied()) {
-        for partition in &mut image.retained_topics.get_mut(&id)?.record.partitions {
+    for mut retained in Vec::from_iter(image.deleted_topics.all_retained().cloned()) {
+        for partition in &mut retained.record.partitions {
             let holders = partition.in_sync.clone();
             raise_partition(partition, image.feature_level)?;
             partition.in_sync = holders;
         }
+        (image.deleted_topics).change(retained.record.id, |it| it.retained = Some(retained));
     }
     Some(image)
 }

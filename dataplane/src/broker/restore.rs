@@ -496,7 +496,8 @@ fn drop_erased(
         .collect();
     let mut events = Vec::new();
     let deleted = image.restorable_topics().map(|(id, ..)| id);
-    let deleted = deleted.filter(|id| is_erased(&id) && !newest.deleted_topics.contains_key(id));
+    let deleted =
+        deleted.filter(|id| is_erased(&id) && newest.deleted_topics.tiered(*id).is_none());
     for topic in live.into_iter().chain(deleted) {
         events.extend([
             MetadataEvent::TopicDeleted(topic),
@@ -509,10 +510,6 @@ fn drop_erased(
                 record: None,
             },
             MetadataEvent::DeletedTopicChanged {
-                topic,
-                record: None,
-            },
-            MetadataEvent::DeletionChanged {
                 topic,
                 record: None,
             },
@@ -529,7 +526,7 @@ fn drop_erased(
     image.apply(image.position(), &events);
     // A purge that is pending continues in the restored cluster.
     for (topic, erased) in newest.erased_topics.iter() {
-        let is_back = image.is_live_or_retained(*topic) || image.deleted_topics.contains_key(topic);
+        let is_back = image.topics.contains_key(topic) || image.deleted_topics.contains(*topic);
         if image.feature_level >= Level::GUARDED_RESTORES && !is_back {
             let mut erased = erased.clone();
             erased.index = erased.index.min(image.index);

@@ -254,10 +254,10 @@ impl GuardedImage {
         if theirs.index / RESTORE_INDEX_STEP > ours.index / RESTORE_INDEX_STEP {
             return Ok(());
         }
-        let retained = ours.retained_topics.iter().filter(|(id, retained)| {
-            (theirs.undeletions.get(id)).is_none_or(|it| it.index < retained.index)
+        let retained = ours.deleted_topics.all_retained().filter(|retained| {
+            (theirs.undeletions.get(&retained.record.id)).is_none_or(|it| it.index < retained.index)
         });
-        let mut deleted = self.deleted.iter().chain(retained.map(|(id, _)| id));
+        let mut deleted = self.deleted.iter().chain(retained.map(|it| &it.record.id));
         if let Some(topic) = deleted.find_map(|id| theirs.topics.get(id)) {
             return Err(format!("they have the deleted topic {}", topic.name));
         }

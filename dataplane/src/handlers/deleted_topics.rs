@@ -41,8 +41,8 @@ pub(super) async fn describe<I: Io>(
     let image = services.image();
     if !id.is_empty() {
         let topic = parse_id(id)?;
-        let remains = image.is_live_or_retained(topic)
-            || image.deleted_topics.contains_key(&topic)
+        let remains = image.topics.contains_key(&topic)
+            || image.deleted_topics.contains(topic)
             || strays::has_directory(&services.io, data, topic).await;
         let topic = DeletedTopic {
             id: id.to_owned(),
@@ -75,9 +75,9 @@ fn describe_retention(
     image: &MetadataImage,
     id: TopicId,
 ) -> DeletedTopic {
-    let Some(retained) = image.retained_topics.get(&id) else {
+    let Some(retained) = image.deleted_topics.retained(id) else {
         return DeletedTopic {
-            partitions: (image.deleted_topics.get(&id)).map_or(0, |it| it.partitions.len()),
+            partitions: (image.deleted_topics.tiered(id)).map_or(0, |it| it.partitions.len()),
             ..DeletedTopic::default()
         };
     };

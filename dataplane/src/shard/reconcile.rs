@@ -86,11 +86,12 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, before: &MetadataImag
     let was_complete = shard.metadata.complete.replace(metadata.complete);
     if !was_complete {
         // The stored image may be older than a topic that has files here.
-        let deleted = image.retained_topics.keys().chain(&metadata.deleted);
+        let retained = image.deleted_topics.all_retained().map(|it| &it.record.id);
+        let deleted = retained.chain(&metadata.deleted);
         shard.deleted_at_start.borrow_mut().extend(deleted);
     }
     let fate_of = |topic: TopicId| {
-        if image.retained_topics.contains_key(&topic) {
+        if image.deleted_topics.is_retained(topic) {
             Fate::Retain
         } else if metadata.deleted.contains(&topic) || image.is_deleted(topic) {
             Fate::Delete
@@ -118,7 +119,7 @@ fn apply<I: Io>(shard: &Rc<Shard<I>>, metadata: &Metadata, before: &MetadataImag
         let same = |known: Rc<TopicRoute<I>>| known.record == *topic && known.config == config;
         if !same_standing || !known.is_some_and(same) {
             shard.placement.assign(topic, shard.broker);
-            if let Some(retained) = before.retained_topics.get(&topic.id) {
+            if let Some(retained) = before.deleted_topics.retained(topic.id) {
                 note_undeletion(shard, &retained.record);
             }
             if metadata.complete {

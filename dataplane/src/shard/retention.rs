@@ -46,7 +46,7 @@ async fn review<I: Io>(shard: &Rc<Shard<I>>) {
 }
 
 async fn review_topic<I: Io>(shard: &Rc<Shard<I>>, topic: TopicId, is_evicted: bool) {
-    let name = shard.with_image(|it| Some(it.retained_topics.get(&topic)?.record.name.clone()));
+    let name = shard.with_image(|it| Some(it.deleted_topics.retained(topic)?.record.name.clone()));
     let mut from = PartitionKey {
         topic,
         partition: 0,
@@ -74,7 +74,7 @@ async fn review_topic<I: Io>(shard: &Rc<Shard<I>>, topic: TopicId, is_evicted: b
 fn fate_of<I: Io>(shard: &Shard<I>, topic: TopicId, is_evicted: bool) -> Option<Fate> {
     let is_complete = shard.metadata.is_complete();
     let fate = shard.with_image(|image| {
-        if image.retained_topics.contains_key(&topic) {
+        if image.deleted_topics.is_retained(topic) {
             is_evicted.then_some(Fate::Erase)
         } else if image.topics.contains_key(&topic) {
             // It was undeleted, and these replicas have not been opened, so they were reassigned.
@@ -101,7 +101,7 @@ fn oldest_with(
 ) -> BTreeSet<TopicId> {
     let mut topics = Vec::from_iter(sizes.iter().filter(|it| !image.topics.contains_key(it.0)));
     // Those whose retention has ended come first, because they go anyway.
-    topics.sort_by_key(|(id, _)| image.retained_topics.get(id).map(|it| it.index));
+    topics.sort_by_key(|(id, _)| image.deleted_topics.retained(**id).map(|it| it.index));
     let chosen = topics.into_iter().take_while(|(_, bytes)| {
         let is_needed = needed > 0;
         needed = needed.saturating_sub(**bytes);
@@ -151,7 +151,7 @@ mod tests {
                 deleted_ms: 0,
                 missed_markers: Vec::new(),
             };
-            image.retained_topics.insert(id, retained);
+            (image.deleted_topics).change(id, |it| it.retained = Some(retained));
         }
         let sizes = BTreeMap::from([1, 2, 3, 4].map(|byte| (TopicId([byte; 16]), 100)));
         let chosen = |needed| {

@@ -146,7 +146,7 @@ async fn find_end<I: Io>(
     image: &MetadataImage,
     key: PartitionKey,
 ) -> Option<Option<i64>> {
-    let Some(retained) = image.retained_topics.get(&key.topic) else {
+    let Some(retained) = image.deleted_topics.retained(key.topic) else {
         return Some(None);
     };
     let is_busy = |held: &Held<I>| matches!(held, Held::Opening(_) | Held::Leaving(_));

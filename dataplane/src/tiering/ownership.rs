@@ -186,6 +186,6 @@ impl<I: Io> Ownership<I> {
 fn has_store(image: &MetadataImage) -> bool {
     let mut tiers = image.replica_states.values().filter_map(|it| it.remote);
     image.store_claims.current.sequence > 1
-        || !image.deleted_topics.is_empty()
+        || image.deleted_topics.all_tiered().next().is_some()
         || tiers.any(|it| !it.is_empty())
 }

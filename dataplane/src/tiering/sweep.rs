@@ -87,7 +87,7 @@ pub(super) async fn find_dead_objects<I: Io>(
 pub(super) fn remote_tiers(image: &MetadataImage) -> impl Iterator<Item = (u32, RemoteLog)> {
     let states = image.replica_states.iter();
     let current = states.map(|((_, partition), state)| (*partition, state.remote));
-    let deleted = image.deleted_topics.values();
+    let deleted = image.deleted_topics.all_tiered().map(|(_, it)| it);
     let restorable = deleted.flat_map(|it| (0..).zip(it.partitions.iter().map(|it| it.1)));
     (current.chain(restorable)).filter_map(|(partition, remote)| Some((partition, remote?)))
 }

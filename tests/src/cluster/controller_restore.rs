@@ -121,7 +121,7 @@ pub(super) fn has_recent_image(cluster: &Cluster) -> bool {
         (
             Vec::from_iter(topics),
             Vec::from_iter(tiers),
-            image.retained_topics.clone(),
+            Vec::from_iter(image.deleted_topics.all_retained().cloned()),
             image.broker_configs.clone(),
             image.store_claims,
             image.backup.clone(),

@@ -65,7 +65,10 @@ pub fn begin_load(
     at_ms: Option<i64>,
 ) -> Option<Place> {
     let image = cluster.control.borrow().image().clone();
-    let deleted = image.retained_topics.get(&source.id).map(|it| &it.record);
+    let deleted = image
+        .deleted_topics
+        .retained(source.id)
+        .map(|it| &it.record);
     let partitions = &image.topics.get(&source.id).or(deleted)?.partitions;
     let topic = NewTopic {
         name: name.to_owned(),

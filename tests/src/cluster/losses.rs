@@ -47,7 +47,7 @@ impl Losses {
                 .get(id)
                 .into_iter()
                 .flat_map(|it| &it.partitions);
-            image.retained_topics.contains_key(id)
+            image.deleted_topics.is_retained(*id)
                 || partitions.any(|it| it.leader.is_none() || it.in_sync.len() < it.replicas.len())
         });
         self.unknown.is_empty() && self.deletions.values().all(|it| it.evicting.is_none())
@@ -99,8 +99,8 @@ impl Losses {
     }
 
     fn deleted<'a>(&self, control: &'a ControlPlane) -> impl Iterator<Item = &'a TopicRecord> {
-        let retained = &control.image().retained_topics;
-        (self.deletions.keys()).filter_map(|id| Some(&retained.get(id)?.record))
+        let deleted = &control.image().deleted_topics;
+        (self.deletions.keys()).filter_map(|id| Some(&deleted.retained(*id)?.record))
     }
 }
 

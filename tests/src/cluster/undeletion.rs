@@ -103,12 +103,13 @@ pub(super) fn assign_amid_kills(cluster: &mut Cluster, topic: TopicId, name: &st
 
 /// Ends the retention of all deleted topics. Every broker must then erase their files.
 pub(super) fn check_erased(cluster: &Cluster) {
-    let retained = cluster.control.borrow().image().retained_topics.clone();
+    let deleted = cluster.control.borrow().image().deleted_topics.clone();
+    let retained = Vec::from_iter(deleted.all_retained().map(|it| it.record.id));
     set_retention(cluster, 0);
     let topics = Path::new(DATA).join("topics");
     let is_retained = |path: &PathBuf| {
         let text = path.to_string_lossy();
-        path.starts_with(&topics) && retained.keys().any(|id| text.contains(&id.to_string()))
+        path.starts_with(&topics) && retained.iter().any(|id| text.contains(&id.to_string()))
     };
     let deadline = cluster.clients.now().after_ms(WAIT_MS_MAX);
     for broker in cluster.brokers() {

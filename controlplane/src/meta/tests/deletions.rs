@@ -82,9 +82,10 @@ fn the_deletions_of_others_do_not_end_the_retention_of_a_topic() {
         cluster.run(MetaCommand::CreateTopics(others));
         cluster.run(deletion(&ids, principal, client));
         let image = cluster.state.image();
-        assert!(image.retained_topics.contains_key(&orders));
-        assert_eq!(image.retained_topics.len(), 1_000);
-        assert_eq!(image.deletions.len(), 1_000);
+        assert!(image.deleted_topics.is_retained(orders));
+        let deleted = &image.deleted_topics;
+        assert_eq!(deleted.iter().count(), 1_000);
+        assert!((deleted.iter()).all(|(_, it)| it.retained.is_some() && it.deletion.is_some()));
     }
 }
 
@@ -97,11 +98,11 @@ fn among_many_clients_with_few_deletions_the_oldest_topic_goes() {
     for (number, few) in ids.chunks(10).enumerate() {
         cluster.run(deletion(few, "", &number.to_string()));
     }
-    let retained = &cluster.state.image().retained_topics;
+    let deleted = &cluster.state.image().deleted_topics;
     assert_eq!(
         ids[..10]
             .iter()
-            .filter(|it| retained.contains_key(*it))
+            .filter(|it| deleted.is_retained(**it))
             .count(),
         9
     );
@@ -180,7 +181,7 @@ fn a_name_gets_another_log_only_from_the_topic_that_the_command_names() {
             one(cluster.run(assignment(old, Some(live)))).unwrap().id,
             old
         );
-        assert!(cluster.state.image().retained_topics.contains_key(&live));
+        assert!(cluster.state.image().deleted_topics.is_retained(live));
     }
 }
 

@@ -194,7 +194,7 @@ impl<I: Io> Coordinator<I> {
         let all = markers.iter().copied().zip(results);
         let (missed, results): (Vec<_>, Vec<_>) = all
             .filter(|(((topic, _), _), result)| {
-                result.is_ok() && image.retained_topics.contains_key(topic)
+                result.is_ok() && image.deleted_topics.is_retained(*topic)
             })
             .unzip();
         if missed.is_empty() {

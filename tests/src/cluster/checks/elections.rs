@@ -97,7 +97,7 @@ impl Elections {
         }
         // The first leader of an undeleted partition is judged by the state at the deletion.
         let mut retained = std::mem::replace(&mut self.known, now);
-        retained.retain(|(topic, _), _| state.image().retained_topics.contains_key(topic));
+        retained.retain(|(topic, _), _| state.image().deleted_topics.is_retained(*topic));
         self.known.append(&mut retained);
     }
 }

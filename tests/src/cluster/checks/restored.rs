@@ -226,7 +226,7 @@ impl Restore {
     fn may_be_deleted(&self, work: &Work, place: &Place) -> bool {
         let copies = self.snapshot.backup().unwrap_or_default();
         let is_behind = (copies.get(&id_of(place))).is_some_and(|it| it.behind_since_ms.is_some());
-        self.snapshot.image.retained_topics.contains_key(&place.id)
+        self.snapshot.image.deleted_topics.is_retained(place.id)
             || is_behind && work.undeleted.borrow().contains(&place.id)
     }
 

@@ -50,7 +50,7 @@ pub fn live_objects(image: &MetadataImage, objects: &Objects) -> BTreeSet<String
 /// Those of deleted topics too, each with its partition number.
 fn remote_tiers(image: &MetadataImage) -> impl Iterator<Item = (u32, RemoteLog)> {
     let current = (image.replica_states.iter()).map(|((_, number), it)| (*number, it.remote));
-    let deleted = image.deleted_topics.values();
+    let deleted = image.deleted_topics.all_tiered().map(|(_, it)| it);
     let deleted = deleted.flat_map(|it| (0..).zip(it.partitions.iter().map(|it| it.1)));
     (current.chain(deleted)).filter_map(|(number, remote)| Some((number, remote?)))
 }

@@ -34,7 +34,13 @@ pub(super) fn balance(control: &mut ControlPlane, now: Duration) {
 }
 
 pub(super) fn expire_deleted_topics(control: &mut ControlPlane, now: Duration) {
-    if !control.image().retained_topics.is_empty() {
+    if control
+        .image()
+        .deleted_topics
+        .all_retained()
+        .next()
+        .is_some()
+    {
         complete(handlers(control, now).expire_deleted_topics()).expect("this controller leads");
     }
 }

@@ -134,9 +134,9 @@ impl Operator {
     /// Erases every log that the name has had, and creates it again.
     fn purge(&mut self, cluster: &mut Cluster) {
         delete(cluster, self.live);
-        let retained = cluster.control.borrow().image().retained_topics.clone();
+        let deleted = cluster.control.borrow().image().deleted_topics.clone();
         let purge = Purge {
-            topics: retained.keys().copied().collect(),
+            topics: deleted.all_retained().map(|it| it.record.id).collect(),
             index_max: u64::MAX,
             includes_tiers: true,
         };

@@ -191,7 +191,8 @@ fn a_deleted_topic_is_restored_within_its_window() {
     delete_topic(&rig);
     set_outage(&rig, true);
     rig.cluster.pass(2 * RESTORE_WINDOW_MS);
-    assert_eq!(rig.cluster.control.borrow().image().deleted_topics.len(), 1);
+    let deleted = rig.cluster.control.borrow().image().deleted_topics.clone();
+    assert_eq!(deleted.all_tiered().count(), 1);
     set_outage(&rig, false);
     rig.cluster.pass(3 * RESTORE_WINDOW_MS);
     assert_eq!(object_count(&rig), 0);
