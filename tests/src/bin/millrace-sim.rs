@@ -8,6 +8,7 @@ use millrace_tests::cluster::coverage::Coverage;
 use millrace_tests::cluster::kinds::Kinds;
 use millrace_tests::cluster::logged_effects;
 use millrace_tests::cluster::run::{Length, run_with};
+use millrace_tests::cluster::undeletion::purges;
 use millrace_tests::cluster::undo;
 use millrace_tests::sim::speaker;
 use millrace_tests::sweep::parse_seeds;
@@ -16,7 +17,7 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 use tracing_subscriber::prelude::*;
 
-const USAGE: &str = "usage: scripts/sim [--seed S | --seeds A..B] [--steps N=20 | --minutes M] [--factor F=3] [--faults KINDS] [--always KINDS] [--undo] [--keep-going] [--twice] [--log]
+const USAGE: &str = "usage: scripts/sim [--seed S | --seeds A..B] [--steps N=20 | --minutes M] [--factor F=3] [--faults KINDS] [--always KINDS] [--undo | --purges] [--keep-going] [--twice] [--log]
   --steps   number of faults to inject, one after another
   --minutes simulated minutes during which faults are injected
   --factor  replication factor, up to 3
@@ -26,6 +27,7 @@ const USAGE: &str = "usage: scripts/sim [--seed S | --seeds A..B] [--steps N=20 
             wrong-clock, vanishing-directory, undelete and controller-restore
   --always  kinds that every seed has, beside those that it draws
   --undo    runs histories of undeletions, replacements and purges of one name, with --steps of those
+  --purges  runs histories of purges and restores to a time, with outages of the store
   --keep-going  runs the remaining seeds after one has failed
   --twice   runs each seed a second time and fails if anything differs
   --log     prints what brokers and controllers log, with the simulated time and host number on each line";
@@ -45,7 +47,14 @@ struct History {
     factor: i16,
     kinds: Kinds,
     always: Kinds,
-    is_undo: bool,
+    scenario: Scenario,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Scenario {
+    Faults,
+    Undo,
+    Purges,
 }
 
 impl Options {
@@ -57,7 +66,7 @@ impl Options {
                 factor: 3,
                 kinds: Kinds::ALL,
                 always: Kinds::NONE,
-                is_undo: false,
+                scenario: Scenario::Faults,
             },
             twice: false,
             keep_going: false,
@@ -66,7 +75,8 @@ impl Options {
         let history = &mut options.history;
         while let Some(argument) = arguments.next() {
             match argument.as_str() {
-                "--undo" => history.is_undo = true,
+                "--undo" => history.scenario = Scenario::Undo,
+                "--purges" => history.scenario = Scenario::Purges,
                 "--twice" => options.twice = true,
                 "--keep-going" => options.keep_going = true,
                 "--faults" => history.kinds = Kinds::parse(&arguments.next()?)?,
@@ -84,7 +94,7 @@ impl Options {
             }
         }
         let has_minutes = matches!(options.history.length, Length::Minutes(_));
-        (!(options.history.is_undo && has_minutes)).then_some(options)
+        (options.history.scenario == Scenario::Faults || !has_minutes).then_some(options)
     }
 }
 
@@ -118,8 +128,10 @@ impl fmt::Display for History {
             Length::Steps(steps) => write!(f, "--steps {steps}")?,
             Length::Minutes(minutes) => write!(f, "--minutes {minutes}")?,
         }
-        if self.is_undo {
-            return f.write_str(" --undo");
+        match self.scenario {
+            Scenario::Undo => return f.write_str(" --undo"),
+            Scenario::Purges => return f.write_str(" --purges"),
+            Scenario::Faults => {}
         }
         write!(f, " --factor {} --faults {}", self.factor, self.kinds)?;
         match self.always {
@@ -147,9 +159,10 @@ fn main() -> ExitCode {
     let coverage = Coverage::default();
     for seed in seeds {
         let kinds = history.kinds.draw(seed).union(history.always);
-        let once = || match history.length {
-            Length::Steps(steps) if history.is_undo => undo::run(seed, steps),
-            length => run_with(seed, length, history.factor, kinds),
+        let once = || match (history.scenario, history.length) {
+            (Scenario::Undo, Length::Steps(steps)) => undo::run(seed, steps),
+            (Scenario::Purges, _) => purges::run(seed),
+            (_, length) => run_with(seed, length, history.factor, kinds),
         };
         let outcome = std::panic::catch_unwind(|| {
             let outcome = once();

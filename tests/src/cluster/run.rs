@@ -83,6 +83,19 @@ pub struct Outcome {
     pub coverage: Coverage,
 }
 
+impl Outcome {
+    pub(super) fn of(cluster: &Cluster, acknowledged: usize, kinds: Kinds) -> Outcome {
+        Outcome {
+            trace_hash: cluster.simulation.trace_hash(),
+            events: cluster.simulation.events(),
+            virtual_ms: cluster.simulation.now_nanos() / 1_000_000,
+            acknowledged,
+            kinds,
+            coverage: cluster.coverage.clone(),
+        }
+    }
+}
+
 /// Runs the history of a seed, with so many replicas of each partition and some of the `allowed` kinds of faults.
 pub fn run(seed: u64, length: Length, factor: i16, allowed: Kinds) -> Outcome {
     run_with(seed, length, factor, allowed.draw(seed))
@@ -237,14 +250,7 @@ pub fn run_with(seed: u64, length: Length, factor: i16, kinds: Kinds) -> Outcome
         backup::set_interval(&cluster, 0);
         backup_objects::check_deleted(&cluster);
     }
-    Outcome {
-        trace_hash: cluster.simulation.trace_hash(),
-        events: cluster.simulation.events(),
-        virtual_ms: cluster.simulation.now_nanos() / 1_000_000,
-        acknowledged: work.records.acknowledged(),
-        kinds,
-        coverage: cluster.coverage.clone(),
-    }
+    Outcome::of(&cluster, work.records.acknowledged(), kinds)
 }
 
 /// The checks read segment files. A transaction that times out without records still appends markers, which are in the journal at first.

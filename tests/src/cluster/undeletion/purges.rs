@@ -21,7 +21,7 @@ use crate::cluster::control::ControlPlane;
 use crate::cluster::customer::Customer;
 use crate::cluster::history::{self, DAY_MS};
 use crate::cluster::kinds::{Kind, Kinds};
-use crate::cluster::run::start_some;
+use crate::cluster::run::{Outcome, start_some};
 use crate::cluster::workload::{self, Habits, Work, look_through};
 use crate::cluster::{Cluster, backup, committed, host, topics, transactional};
 use crate::sim::{CrashKind, SimOptions};
@@ -46,7 +46,7 @@ struct Run {
     purged: Vec<TopicId>,
 }
 
-pub fn run(seed: u64) {
+pub fn run(seed: u64) -> Outcome {
     let mut run = Run::start(seed);
     let mut times = Vec::new();
     let mut outage_ms = 0;
@@ -65,6 +65,7 @@ pub fn run(seed: u64) {
         times.push(run.now_ms());
     }
     run.finish(&times, outage_ms);
+    Outcome::of(&run.cluster, run.work.records.acknowledged(), Kinds::NONE)
 }
 
 /// Starts a consumer of each partition, which notes the values that it gets.

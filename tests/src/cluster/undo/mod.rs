@@ -57,14 +57,7 @@ pub fn run(seed: u64, steps: u64) -> Outcome {
     }
     calm(&mut cluster);
     model.finish(&mut cluster);
-    Outcome {
-        trace_hash: cluster.simulation.trace_hash(),
-        events: cluster.simulation.events(),
-        virtual_ms: cluster.simulation.now_nanos() / 1_000_000,
-        acknowledged: model.acknowledged.get(),
-        kinds: Kinds::NONE,
-        coverage: cluster.coverage.clone(),
-    }
+    Outcome::of(&cluster, model.acknowledged.get(), Kinds::NONE)
 }
 
 fn acls() -> Vec<Acl> {

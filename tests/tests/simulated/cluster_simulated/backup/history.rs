@@ -56,7 +56,7 @@ fn with_history(rig: Rig) -> Rig {
 
 #[test]
 fn a_purge_leaves_no_record_and_no_restore_hides_an_outage() {
-    for_each_seed(2, purges::run);
+    for_each_seed(2, |seed| drop(purges::run(seed)));
 }
 
 #[test]
