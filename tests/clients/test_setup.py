@@ -151,7 +151,7 @@ def test_a_value_that_a_server_would_refuse_is_not_converted(lines):
 
 def test_commands_that_reach_no_cluster_read_no_profile(tmp_path, monkeypatch):
     monkeypatch.setenv("MILLRACE_CLIENT_PROFILE", str(tmp_path / "missing.toml"))
-    assert b'id = "4"' in output("convert", "-", stdin=b"node.id=4\n")
+    assert b"id = 4" in output("convert", "-", stdin=b"node.id=4\n")
     assert result("setup", *HOSTS, "--dir", tmp_path / "cluster")["hosts"] == HOSTS
     assert "cannot read the profile" in error("topic", "list")
 
