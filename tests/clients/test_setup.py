@@ -131,6 +131,7 @@ CONVERSIONS = [
     "!controller.quorum.election.timeout.ms=1000 !leader.imbalance.check.interval.seconds=-1 !controller.quorum.voters=1@a:1,2@b:1",
     "controller.quorum.election.timeout.ms=1000 broker.session.timeout.ms=9000",
     "!listeners=PLAINTEXT://:9092 !listener.name.outside.ssl.client.auth=required",
+    "!listeners=SASL_SSL://${env:HOST}:9093",
     "!inter.broker.listener.name=PLAINTEXT !security.inter.broker.protocol=PLAINTEXT",
     "listeners=SASL_PLAINTEXT://kafka.invalid:9092 !sasl.enabled.mechanisms=OAUTHBEARER !listener.name.sasl_plaintext.broker.rack=a",
     "listeners=SASL_PLAINTEXT://kafka.invalid:9092 sasl.enabled.mechanisms=OAUTHBEARER sasl.oauthbearer.expected.issuer=a"

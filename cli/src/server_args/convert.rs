@@ -102,7 +102,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
         .output
         .format()
         .print(&printable_lines(&text), &object)?;
-    let has_listeners = converter.broker.iter().any(|it| it.name == "listeners");
+    let is_proposed = converter.broker.iter().any(|it| it.name == "listeners");
+    let has_listeners = is_proposed || left.contains_key("listeners");
     ensure!(
         !has_listeners || broker.contains_key("listeners"),
         "the listeners are not converted, so the broker would listen on loopback in plaintext; \

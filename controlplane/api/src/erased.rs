@@ -11,6 +11,8 @@ use rkyv::{Archive, Deserialize, Serialize};
 pub struct ErasedTopic {
     /// Its ACLs say who may purge the topic.
     pub name: String,
+    /// The topic from whose backup it was loaded. A purge of that one covers it.
+    pub source: Option<TopicId>,
     pub stage: ErasureStage,
     /// That of the command that erased it, or purged it. One purge may cover several topics.
     pub index: u64,

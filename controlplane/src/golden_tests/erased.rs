@@ -16,6 +16,7 @@ pub(super) const IMAGE: &str = "image-MetadataImage-Erased.3";
 
 fn erased(name: &str, stage: ErasureStage, index: u64) -> ErasedTopic {
     ErasedTopic {
+        source: None,
         name: name.to_owned(),
         stage,
         index,
@@ -123,4 +124,42 @@ fn a_purge_erases_unfinished_restores_but_no_copy_that_clients_can_use() {
         ids.map(|it| image.topics.contains_key(&it)),
         [false, false, true]
     );
+}
+
+#[test]
+fn a_purge_covers_a_cancelled_replacement_that_was_loaded_under_another_name() {
+    let mut image = meta_state().image().clone();
+    image.feature_level = Level::GUARDED_RESTORES;
+    let cancelled = TopicId([0xf0; 16]);
+    let record = TopicRecord {
+        id: cancelled,
+        name: replacement_name("former"),
+        ..image.topics[&TOPIC].clone()
+    };
+    image.apply(image.position(), &[MetadataEvent::TopicCreated(record)]);
+    let load = TopicLoad {
+        source: TOPIC,
+        partitions: None,
+        at_ms: Some(1),
+        plan: None,
+        loaded_partitions: 0,
+        is_finished: true,
+        is_completed: false,
+    };
+    image.backup.loads.insert(cancelled, load);
+    let commands = [
+        MetaCommand::ChangeBackup(BackupChange::CancelReplacement(cancelled)),
+        MetaCommand::DeleteTopics(vec![TOPIC]),
+        MetaCommand::PurgeTopics(Purge {
+            topics: vec![TOPIC],
+            index_max: u64::MAX,
+            includes_tiers: true,
+        }),
+    ];
+    let mut state = MetaState::of(image);
+    for (index, command) in (1_000..).zip(&commands) {
+        assert!(!state.image().is_purged(cancelled));
+        state.apply(Position { term: 9, index }, command);
+    }
+    assert!(state.image().is_purged(cancelled));
 }

@@ -75,6 +75,12 @@ pub(super) fn purge(change: &mut Change, wanted: &Purge) -> Result<(), ControlEr
         Some((origin, name))
     }));
     let sources = BTreeSet::from_iter(topics.iter().map(|(id, _)| *id));
+    let is_copy = |id: &TopicId, it: &ErasedTopic| {
+        let is_new = it.stage == ErasureStage::Expired && !sources.contains(id);
+        is_new && it.source.is_some_and(|source| sources.contains(&source))
+    };
+    let copies = erased.iter().filter(|(id, it)| is_copy(id, it));
+    topics.extend(copies.map(|(id, it)| (*id, it.name.clone())));
     topics.extend(cancel_loads(change, &sources));
     let has_store = change.image.store_claims.current.sequence > 0;
     let stage = if has_store {
@@ -156,8 +162,11 @@ pub(super) fn finish_purges(change: &mut Change, topics: &[TopicId]) {
 }
 
 fn set(change: &mut Change, topic: TopicId, name: String, stage: ErasureStage) {
+    let known = change.image.erased_topics.get(&topic);
+    let loaded_from = change.image.backup.loads.get(&topic).map(|it| it.source);
     let record = Some(ErasedTopic {
         name,
+        source: known.and_then(|it| it.source).or(loaded_from),
         stage,
         index: change.at.index,
         elapsed_ms: change.image.store_claims.elapsed_ms,
