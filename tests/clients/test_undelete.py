@@ -189,6 +189,30 @@ def test_running_clients_follow_a_name_back_to_its_deleted_topic(cluster, topic,
     assert seen.count(b"read-9") == 1
 
 
+@pytest.mark.parametrize("is_transactional", [False, True])
+def test_a_running_producer_continues_on_a_topic_that_is_longer_than_the_one_it_replaces(cluster, topic, is_transactional):
+    settings = {"bootstrap.servers": cluster.all_brokers, "topic.metadata.refresh.interval.ms": 500, "log_level": 2}
+    producer = Producer(settings | NO_CREATION | ({"transactional.id": topic} if is_transactional else {"enable.idempotence": True}))
+
+    def commit(prefix, count):
+        if not is_transactional:
+            return write(producer, topic, prefix, count)
+        producer.begin_transaction()
+        write(producer, topic, prefix, count)
+        return producer.commit_transaction(SECONDS_MAX)
+
+    output("topic", "create", topic)
+    if is_transactional:
+        producer.init_transactions(SECONDS_MAX)
+    commit("old", 20)
+    output("topic", "delete", topic)
+    output("topic", "create", topic)
+    commit("interim", 5)
+    output("topic", "undelete", topic, "--replace", "--yes")
+    commit("new", 1)
+    assert output("topic", "consume", topic, "--count", 21).splitlines()[19:] == [b"old-19", b"new-0"]
+
+
 def join_without_polling(cluster, topic):
     """Returns the member's epoch. The group has the topic's name."""
     join = {"member_id": "slow", "rebalance_timeout_ms": 60_000, "subscribed_topic_names": [topic], "topic_partitions": []}

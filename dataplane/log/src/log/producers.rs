@@ -183,8 +183,9 @@ impl Producers {
             || self.outdated_before.0 > 0 && self.is_outdated(batch.producer_id)
     }
 
+    /// Whether the producer may have written to another log of this name since its last batch.
     #[cold]
-    fn is_outdated(&self, producer_id: i64) -> bool {
+    pub(crate) fn is_outdated(&self, producer_id: i64) -> bool {
         let last = self
             .states
             .get(&producer_id)

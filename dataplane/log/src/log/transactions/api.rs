@@ -41,7 +41,8 @@ impl<I: Io> ProducerTable<'_, I> {
     }
 
     pub fn knows_next_sequence(&self, producer_id: i64) -> bool {
-        self.producers.borrow().is_current(producer_id)
+        let producers = self.producers.borrow();
+        producers.is_current(producer_id) && !producers.is_outdated(producer_id)
     }
 
     /// The high watermark, or the first offset of the oldest transaction whose marker is not below it. Never below the log start.
