@@ -31,6 +31,8 @@ pub enum Event {
     Pulse(ShardId),
     /// A partition's log has failed, or could not be opened.
     Failed(PartitionKey),
+    /// That log was removed with its replica.
+    FailedLogRemoved(PartitionKey),
     /// Whether the controllers have heard of failures that were told under this registration.
     ToldFailures {
         epoch: BrokerEpoch,

@@ -5,7 +5,7 @@
 use crate::io::Instant;
 use crate::partition::placement::routes::PartitionKey;
 use control_api::ids::TopicId;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// So many partitions go into one request.
 const TOLD_AT_ONCE: usize = 1_000;
@@ -13,7 +13,9 @@ const RETRY_PAUSE_MS: u64 = 200;
 
 #[derive(Clone, Default)]
 pub(super) struct Failures {
-    known: BTreeSet<(TopicId, u32)>,
+    /// With a count, because a replica that is added again may fail on another shard before the
+    /// first one has reported the removal.
+    known: BTreeMap<(TopicId, u32), u32>,
     untold: BTreeSet<(TopicId, u32)>,
     /// Nothing while a request is under way.
     tell_at: Option<Instant>,
@@ -22,7 +24,7 @@ pub(super) struct Failures {
 impl Failures {
     pub(super) fn add(&mut self, partition: PartitionKey, now: Instant) {
         let place = (partition.topic, partition.partition as u32);
-        self.known.insert(place);
+        *self.known.entry(place).or_default() += 1;
         // Otherwise a request is under way, or about to be.
         if self.untold.is_empty() {
             self.tell_at = Some(now);
@@ -30,9 +32,20 @@ impl Failures {
         self.untold.insert(place);
     }
 
+    /// The next registration must not blame a new log of the partition for this failure.
+    pub(super) fn remove(&mut self, partition: PartitionKey) {
+        let place = (partition.topic, partition.partition as u32);
+        match self.known.get_mut(&place) {
+            Some(count @ 2..) => *count -= 1,
+            _ => {
+                self.known.remove(&place);
+            }
+        }
+    }
+
     /// Another registration: what was said by the one before does not count.
     pub(super) fn tell_all(&mut self, now: Instant) {
-        self.untold = self.known.clone();
+        self.untold = self.known.keys().copied().collect();
         self.tell_at = Some(now);
     }
 

@@ -532,6 +532,9 @@ impl<D: Door> Link<D> {
                     self.step(Event::ShardStopped);
                 }
                 ControlMessage::Failed(partition) => self.step(Event::Failed(partition)),
+                ControlMessage::FailedLogRemoved(partition) => {
+                    self.step(Event::FailedLogRemoved(partition))
+                }
                 ControlMessage::Reached(shard, reached) => {
                     self.step(Event::Reached(shard, reached));
                 }

@@ -277,6 +277,7 @@ impl Machine {
             Event::Reached(shard, reached) => self.reached[shard.0] = reached,
             Event::Pulse(shard) => self.watchdog.heard(shard, now),
             Event::Failed(partition) => self.failures.add(partition, now),
+            Event::FailedLogRemoved(partition) => self.failures.remove(partition),
             Event::ToldFailures {
                 epoch,
                 partitions,

@@ -172,6 +172,8 @@ pub enum ControlMessage {
     Pulse(ShardId),
     /// The log of a partition has failed, or could not be opened.
     Failed(PartitionKey),
+    /// That log was removed with its replica.
+    FailedLogRemoved(PartitionKey),
     /// The process was told to end.
     ShutDown,
 }

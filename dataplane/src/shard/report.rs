@@ -100,13 +100,15 @@ async fn tell_failures<I: Io>(shard: Rc<Shard<I>>) {
     while !shard.stopping.get() {
         let seen = shard.hindered.generation();
         let failed = BTreeSet::from_iter(shard.failed_partitions());
-        told.retain(|it| failed.contains(it));
-        for partition in failed {
-            if told.insert(partition) {
-                let message = ControlMessage::Failed(partition);
-                shard.peers.tell_control(message).await;
-            }
+        for partition in told.difference(&failed) {
+            let message = ControlMessage::FailedLogRemoved(*partition);
+            shard.peers.tell_control(message).await;
         }
+        for partition in failed.difference(&told) {
+            let message = ControlMessage::Failed(*partition);
+            shard.peers.tell_control(message).await;
+        }
+        told = failed;
         shard.hindered.changed_since(seen).await;
     }
 }

@@ -4,9 +4,11 @@ use control_api::calls::{CreateTopics, PurgeTopics, UnregisterBroker};
 use control_api::cordon::CORDONED_LOG_DIRS;
 use control_api::ids::{BrokerId, TopicId};
 use control_api::message::{ConfigResource, NewTopic};
+use control_api::partitions::Reassignment;
 use control_api::retained::Purge;
+use controlplane::command::MetaCommand;
 use millrace_tests::cluster::{committed, controller_restore, host, undeletion};
-use millrace_tests::sim::CrashKind;
+use millrace_tests::sim::{CrashKind, FileFault};
 use millrace_tests::sweep::for_each_seed;
 
 use super::rig::Rig;
@@ -169,4 +171,29 @@ fn a_broker_that_never_returns_after_a_restore_can_be_removed() {
     let control = rig.cluster.control.borrow();
     assert_eq!(control.image().restore.absent_brokers, []);
     assert!(control.image().wanted_factors.is_empty());
+}
+
+#[test]
+fn a_new_replica_is_not_blamed_for_the_failed_log_that_its_broker_had() {
+    let mut rig = Rig::new(1, "1");
+    rig.write(5);
+    rig.cluster.logs_may_fail = true;
+    (rig.cluster.simulation).fail_once(FileFault::WriteError, ".log", 0);
+    rig.write_once(-1);
+    rig.wait_until("a log has failed", |rig| rig.record().in_sync.len() == 2);
+    let all = rig.record().replicas;
+    for replicas in [rig.record().in_sync, all] {
+        let reassignment = MetaCommand::ReassignPartitions(vec![Reassignment {
+            topic: rig.place.id,
+            partition: 0,
+            replicas: Some(replicas.clone()),
+        }]);
+        rig.cluster.control.borrow_mut().propose(&reassignment);
+        rig.cluster.pass(5_000);
+        assert_eq!(rig.record().replicas, replicas);
+    }
+    rig.wait_for_isr(&[1, 2, 3]);
+    controller_restore::restore(&rig.cluster, None);
+    rig.cluster.pass(5_000);
+    rig.wait_for_isr(&[1, 2, 3]);
 }
