@@ -61,7 +61,9 @@ async fn produce(model: Rc<Model>, mut customer: Customer, partition: i32) {
             let batch = batch(&customer, producer, sequence, &value).build();
             let send =
                 async |it: &mut Client| it.try_produce_batch(NAME, partition, &batch, 2_000).await;
-            match customer.ask(leader.broker, send).await {
+            let response = customer.ask(leader.broker, send).await;
+            tracing::debug!(partition, sequence, ?response, "produced");
+            match response {
                 Some((ErrorCode::None, offset)) => break offset,
                 Some((error, _)) => assert!(is_retriable(error), "the producer got {error}"),
                 None => {}

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use control_api::ids::BrokerId;
 use wire::messages::AnyRequest;
+use wire::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
 use wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -25,6 +26,7 @@ use crate::cluster::transactional::calls::CoordinatorType;
 pub(super) const GROUP: &str = "billing";
 const JOIN_VERSION: i16 = 9;
 const SYNC_VERSION: i16 = 5;
+const HEARTBEAT_VERSION: i16 = 4;
 const COMMIT_VERSION: i16 = 8;
 const FETCH_VERSION: i16 = 7;
 
@@ -201,11 +203,29 @@ impl Member {
             let is_beyond = fetched.error == ErrorCode::OffsetOutOfRange;
             self.positions[partition as usize] = if is_beyond { 0 } else { fetched.next_offset };
         }
+        // A restored topic waits for it. Without it, the coordinator's deadline decides.
+        if self.customer.draw(8) > 0 {
+            self.heartbeat().await?;
+        }
         // Its positions must not be committed in the name's next life.
         if self.life == self.model.life.get() {
             self.commit().await?;
         }
         Ok(())
+    }
+
+    async fn heartbeat(&mut self) -> Result<(), ErrorCode> {
+        let id = self.id.clone();
+        let request = AnyRequest::Heartbeat(HeartbeatRequest {
+            group_id: GROUP,
+            generation_id: self.generation,
+            member_id: &id,
+            ..Default::default()
+        });
+        let response = self.ask(request, HEARTBEAT_VERSION).await?;
+        let mut reader = answer_reader(&response, ApiKey::Heartbeat, HEARTBEAT_VERSION);
+        let response = HeartbeatResponse::decode(&mut reader, HEARTBEAT_VERSION).unwrap();
+        check(response.error_code)
     }
 
     async fn commit(&mut self) -> Result<(), ErrorCode> {

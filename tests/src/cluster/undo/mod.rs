@@ -57,7 +57,8 @@ pub fn run(seed: u64, steps: u64) -> Outcome {
     }
     calm(&mut cluster);
     model.finish(&mut cluster);
-    Outcome::of(&cluster, model.acknowledged.get(), Kinds::NONE)
+    let acknowledged = (0..PARTITIONS).map(|it| model.acknowledged_in(it)).sum();
+    Outcome::of(&cluster, acknowledged, Kinds::NONE)
 }
 
 fn acls() -> Vec<Acl> {

@@ -16,7 +16,8 @@ use crate::cluster::{Cluster, committed};
 pub(super) struct Model {
     pub(super) control: Rc<RefCell<ControlPlane>>,
     pub(super) is_writing: Cell<bool>,
-    pub(super) acknowledged: Cell<usize>,
+    /// By partition, how many records were acknowledged.
+    acknowledged: [Cell<usize>; PARTITIONS as usize],
     /// Raised when the name begins a new life, for which the group's member is restarted.
     pub(super) life: Cell<u32>,
     /// By partition, the highest offset that was acknowledged in this life.
@@ -34,7 +35,7 @@ impl Model {
         Model {
             control: cluster.control.clone(),
             is_writing: Cell::new(true),
-            acknowledged: Cell::new(0),
+            acknowledged: Default::default(),
             life: Cell::new(0),
             highest: RefCell::default(),
             floors: RefCell::default(),
@@ -70,8 +71,16 @@ impl Model {
         self.floors.borrow().get(&partition).copied().unwrap_or(-1)
     }
 
+    pub(super) fn highest(&self, partition: i32) -> i64 {
+        self.highest.borrow().get(&partition).copied().unwrap_or(-1)
+    }
+
+    pub(super) fn acknowledged_in(&self, partition: i32) -> usize {
+        self.acknowledged[partition as usize].get()
+    }
+
     pub(super) fn note_acknowledged(&self, partition: i32, offset: i64) {
-        self.acknowledged.set(self.acknowledged.get() + 1);
+        self.acknowledged[partition as usize].update(|it| it + 1);
         let mut highest = self.highest.borrow_mut();
         let known = highest.entry(partition).or_insert(offset);
         *known = offset.max(*known);
@@ -105,6 +114,11 @@ impl Model {
         cluster.pass(2_000);
         self.is_writing.set(false);
         cluster.pass(10_000);
+        self.check_delivered(cluster);
+    }
+
+    /// The member gets every record that the name's log has now, and none that was aborted.
+    pub(super) fn check_delivered(&self, cluster: &mut Cluster) {
         let topic = self.holder().expect("the name should have a log");
         for partition in 0..PARTITIONS {
             let place = place(topic, partition);

@@ -10,14 +10,19 @@ use control_api::ids::TopicId;
 use control_api::message::{NewTopic, OffsetSelection};
 use control_api::retained::Purge;
 use dataplane::io::Io;
+use wire::{BatchBuilder, ErrorCode};
 
 use super::member::GROUP;
 use super::model::{Model, place, prefix};
 use super::{BACKUP_INTERVAL_MS, BROKERS, NAME, PARTITIONS, disturb, persist};
+use crate::cluster::client::Client;
 use crate::cluster::committed::call;
 use crate::cluster::coverage::Effect;
+use crate::cluster::run::start_some;
 use crate::cluster::{Cluster, controller_restore, history, host, undeletion};
 use crate::sim::CrashKind;
+
+const FILLERS_MAX: i64 = 2_000;
 
 pub(super) struct Operator {
     model: Rc<Model>,
@@ -75,6 +80,9 @@ impl Operator {
     fn undelete_over_a_new_topic(&mut self, cluster: &mut Cluster) {
         delete(cluster, self.live);
         let interim = create(cluster, &self.model);
+        if cluster.draw(2) == 0 {
+            outgrow_earlier_logs(cluster, &self.model);
+        }
         (0..cluster.draw(12)).for_each(|_| disturb(cluster, 6_000));
         let is_deleted = cluster.draw(2) == 0;
         if is_deleted {
@@ -84,6 +92,11 @@ impl Operator {
         }
         self.assign(cluster, self.live, (!is_deleted).then_some(interim));
         cluster.coverage.count(Effect::TopicUndeletedOverAnother);
+        // A later step could hide a skipped record.
+        if cluster.draw(2) == 0 {
+            start_some(cluster, 1);
+            self.model.check_delivered(cluster);
+        }
     }
 
     fn restore(&mut self, cluster: &mut Cluster) {
@@ -164,6 +177,21 @@ impl Operator {
         self.since_ms = cluster.clients.wall_clock_ms();
         // The next step often begins before this one's succession has ended.
         disturb(cluster, 200);
+        if cluster.draw(2) == 0 {
+            self.await_records(cluster);
+        }
+    }
+
+    /// The first record of each producer may have been sent to the earlier log.
+    fn await_records(&self, cluster: &mut Cluster) {
+        for _ in 0..2 {
+            for partition in 0..PARTITIONS {
+                let before = self.model.acknowledged_in(partition);
+                persist(cluster, "the wait for a new record", |_| {
+                    (self.model.acknowledged_in(partition) > before).then_some(())
+                });
+            }
+        }
     }
 }
 
@@ -185,6 +213,24 @@ fn create(cluster: &mut Cluster, model: &Model) -> TopicId {
     });
     model.note_creation();
     topic.id
+}
+
+/// The member's position in this log then lies beyond what it has left unread in the earlier ones.
+fn outgrow_earlier_logs(cluster: &mut Cluster, model: &Model) {
+    let mut batch = BatchBuilder::new(cluster.clients.wall_clock_ms());
+    let value = model.value("filler");
+    for _ in 0..model.highest(0).min(FILLERS_MAX) + 10 {
+        batch.record(cluster.clients.wall_clock_ms(), None, Some(&value), &[]);
+    }
+    let batch = batch.build();
+    let mut customer = cluster.customer();
+    let offset = persist(cluster, "a large batch", |cluster| {
+        let (_, leader) = model.leader(0)?;
+        let send = async |it: &mut Client| it.try_produce_batch(NAME, 0, &batch, 2_000).await;
+        let (error, offset) = cluster.run(customer.ask(leader.broker, send))?;
+        (error == ErrorCode::None).then_some(offset)
+    });
+    model.note_acknowledged(0, offset);
 }
 
 /// The offsets come from a surviving controller. A succession may be under way.
