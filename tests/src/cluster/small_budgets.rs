@@ -97,17 +97,21 @@ async fn repeat_old_commits(work: Rc<Work>, mut customer: Customer) {
             return;
         }
         let id = format!("sink-{number}");
+        let restores = work.transactions.restores();
         let mut instance = Instance::new(&work, customer.another(), &id, Protocol::V2, TIMEOUT_MS);
         if let Ok(commit) = commit_once(&work, &mut instance).await
             && instance.is_sole()
         {
-            commits.push(commit);
+            commits.push((commit, restores));
         }
         if commits.is_empty() {
             continue;
         }
-        let commit = &commits[customer.draw(commits.len() as u64) as usize];
-        if let Some(error) = send(&mut customer, commit).await {
+        let (commit, restores) = &commits[customer.draw(commits.len() as u64) as usize];
+        // Restored controllers begin every transactional id anew, so they refuse an earlier commit.
+        if let Some(error) = send(&mut customer, commit).await
+            && work.transactions.restores() == *restores
+        {
             assert_eq!(error, ErrorCode::None, "a late commit of {}", commit.id);
             work.records.coverage.count(Effect::OldCommitRepeated);
         }

@@ -63,6 +63,7 @@ struct Model {
     position: i64,
     /// The transactions below this number began before a restore of the controllers.
     restored_from: usize,
+    restores: usize,
     /// The same for a restore that lost committed offsets.
     offsets_from: usize,
     /// The partitions with a reported loss, each with `restored_from` at that time.
@@ -131,12 +132,18 @@ impl Transactions {
 
     pub fn note_restore(&self, keeps_offsets: bool) {
         let mut model = self.0.borrow_mut();
+        model.restores += 1;
         model.restored_from = model.transactions.len();
         if !keeps_offsets {
             model.offsets_from = model.transactions.len();
             model.consumers.clear();
             model.position = 0;
         }
+    }
+
+    /// How often the controllers were restored.
+    pub fn restores(&self) -> usize {
+        self.0.borrow().restores
     }
 
     pub fn note_reported_loss(&self, partitions: &[PartitionId]) {
