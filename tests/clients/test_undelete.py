@@ -11,6 +11,7 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 
 from cluster import running_cluster, wait_until
 from millrace_command import SECONDS_MAX, error, output, result, run
+from share_group import ShareGroup
 from test_cluster_operations import ask_coordinator, commit
 
 # A producer would create its deleted topic again.
@@ -253,6 +254,18 @@ def test_a_running_group_that_lacks_an_offset_on_one_partition_is_named(cluster,
     fill(topic)
     join_without_polling(cluster, topic)
     assert f"no offset on some of its partitions: {topic}." in error("topic", "undelete", topic, "--replace", "--yes")
+
+
+def test_a_running_share_group_that_has_not_begun_the_deleted_topic_is_named(cluster, topic, tmp_path):
+    fill(topic)
+    output("topic", "delete", topic)
+    fill(topic)
+    with ShareGroup(cluster.all_brokers, topic, topic, tmp_path) as group:
+        group.add("confluent-kafka")
+        group.wait_for(group.deliveries, "a delivery")
+        assert f"no offset on some of its partitions: {topic}." in error("topic", "undelete", topic, "--replace", "--yes")
+        group.leave()
+    output("topic", "undelete", topic, "--replace", "--yes")
 
 
 def test_a_replacement_aborts_open_transactions_and_names_a_group_that_cannot_rejoin(cluster, topic):

@@ -31,9 +31,10 @@ impl<B: Backend> Handler<AssignName> for Handlers<B> {
             let Some((topic, succession)) = state.preview_succession(&checked)? else {
                 return Ok(());
             };
-            let groups = offsets.groups_without_offsets(&topic, |members| {
+            let mut groups = offsets.groups_without_offsets(&topic, |members| {
                 has_old_positions(members, state.image(), &checked.name, &succession)
             });
+            groups.extend(offsets.share_groups_without_state(&topic, &succession.predecessors));
             refuse_groups(&groups, "they have no offset on some of its partitions", "")?;
             let reason = "their consumers assign partitions to themselves";
             // A loaded replacement is a part of the log that these consumers have read.

@@ -5,6 +5,7 @@ use super::{ConsumerGroup, OffsetsState};
 use control_api::groups::StoredMembers;
 use control_api::ids::TopicId;
 use control_api::image::TopicRecord;
+use control_api::share::NO_START;
 
 impl OffsetsState {
     /// The groups whose members `read` the name, but that lack an offset on a partition of `topic`.
@@ -19,6 +20,27 @@ impl OffsetsState {
             offsets.count() < topic.partitions.len()
                 && group.completed.as_ref().is_some_and(|it| read(&it.members))
         })
+    }
+
+    /// The share groups whose members read one of `others`, but that have not begun a partition of
+    /// `topic`. With `latest` they would skip what arrives before their first fetch.
+    pub(crate) fn share_groups_without_state(
+        &self,
+        topic: &TopicRecord,
+        others: &[TopicId],
+    ) -> Vec<String> {
+        let is_running = |group: &ConsumerGroup| {
+            let completed = group.completed.as_ref();
+            group.is_share_group() && completed.is_some_and(|it| !it.members.is_empty())
+        };
+        let mut names = self.find_groups(is_running);
+        names.retain(|name| {
+            let states = || self.shares.summaries(name, None);
+            let begun = states().filter(|it| it.partition.0 == topic.id && it.start != NO_START);
+            begun.count() < topic.partitions.len()
+                && states().any(|it| others.contains(&it.partition.0))
+        });
+        names
     }
 
     /// The groups whose consumers assign partitions to themselves, and have committed on `topic`

@@ -126,7 +126,7 @@ impl<I: Io> Coordinator<I> {
     /// Answers what a shard asks, at once or when other members have come.
     pub(crate) fn serve(self: &Rc<Self>, from: ShardId, question: GroupQuestion) {
         let peers = &self.peers;
-        self.removed.borrow_mut().note_heartbeat(&question);
+        self.removed.borrow_mut().note_request(&question);
         match question {
             GroupQuestion::Join(call, name, join) => {
                 let ticket = self.ticket();

@@ -56,6 +56,9 @@ pub(super) async fn consume(model: Rc<Model>, customer: Customer) {
         // It is often far behind.
         let pause_ms = member.customer.draw(3_000) >> member.customer.draw(8);
         member.customer.pause(10 + pause_ms).await;
+        if member.model.wants_rejoin.take() {
+            member.rejoin_with_positions().await;
+        }
         let result = if member.positions.is_empty() || member.life != member.model.life.get() {
             member.join().await
         } else {
@@ -108,6 +111,12 @@ impl Member {
     async fn join(&mut self) -> Result<(), ErrorCode> {
         self.positions.clear();
         self.life = self.model.life.get();
+        self.join_group().await?;
+        self.positions = self.fetch_offsets().await?;
+        Ok(())
+    }
+
+    async fn join_group(&mut self) -> Result<(), ErrorCode> {
         let protocols = [JoinGroupRequestProtocol {
             name: "range",
             metadata: b"",
@@ -130,9 +139,19 @@ impl Member {
         }
         check(joined.error_code)?;
         self.generation = joined.generation_id;
-        self.sync().await?;
-        self.positions = self.fetch_offsets().await?;
-        Ok(())
+        self.sync().await
+    }
+
+    async fn rejoin_with_positions(&mut self) {
+        let positions = self.positions.clone();
+        while let Err(error) = self.join_group().await {
+            match error {
+                ErrorCode::UnknownMemberId => self.id.clear(),
+                _ => self.coordinator = None,
+            }
+            self.customer.pause(10).await;
+        }
+        self.positions = positions;
     }
 
     async fn sync(&mut self) -> Result<(), ErrorCode> {

@@ -36,6 +36,19 @@ const BACKUP_INTERVAL_MS: u64 = 1_000;
 const PATIENCE_MS: u64 = 120_000;
 
 pub fn run(seed: u64, steps: u64) -> Outcome {
+    run_with(seed, |cluster, operator| {
+        cluster.control.borrow_mut().loses_one_in = 30;
+        for _ in 0..steps {
+            operator.step(cluster);
+        }
+    })
+}
+
+pub fn undelete_under_a_rejoin(seed: u64) {
+    run_with(seed, |cluster, it| it.undelete_under_a_rejoin(cluster));
+}
+
+fn run_with(seed: u64, operate: impl FnOnce(&mut Cluster, &mut Operator)) -> Outcome {
     let options = SimOptions {
         keeps_memory: seed % 4 < 2,
         ..SimOptions::seeded(seed)
@@ -51,10 +64,7 @@ pub fn run(seed: u64, steps: u64) -> Outcome {
     let mut operator = Operator::new(&mut cluster, &model);
     let denied = cluster.clients.with_address(DENIED_ADDRESS.into());
     clients::start(&cluster, &model, Customer::new(denied, BROKERS));
-    cluster.control.borrow_mut().loses_one_in = 30;
-    for _ in 0..steps {
-        operator.step(&mut cluster);
-    }
+    operate(&mut cluster, &mut operator);
     calm(&mut cluster);
     model.finish(&mut cluster);
     let acknowledged = (0..PARTITIONS).map(|it| model.acknowledged_in(it)).sum();

@@ -16,6 +16,9 @@ use crate::cluster::{Cluster, committed};
 pub(super) struct Model {
     pub(super) control: Rc<RefCell<ControlPlane>>,
     pub(super) is_writing: Cell<bool>,
+    /// Makes the member rejoin by itself and keep its positions, as kafka-python does when its
+    /// topic changes.
+    pub(super) wants_rejoin: Cell<bool>,
     /// By partition, how many records were acknowledged.
     acknowledged: [Cell<usize>; PARTITIONS as usize],
     /// Raised when the name begins a new life, for which the group's member is restarted.
@@ -35,6 +38,7 @@ impl Model {
         Model {
             control: cluster.control.clone(),
             is_writing: Cell::new(true),
+            wants_rejoin: Cell::new(false),
             acknowledged: Default::default(),
             life: Cell::new(0),
             highest: RefCell::default(),

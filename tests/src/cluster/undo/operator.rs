@@ -99,6 +99,21 @@ impl Operator {
         }
     }
 
+    /// The member learns of its removal from its own attempt to rejoin.
+    pub(super) fn undelete_under_a_rejoin(&mut self, cluster: &mut Cluster) {
+        cluster.pass(10_000);
+        delete(cluster, self.live);
+        cluster.pass(2_000);
+        let interim = create(cluster, &self.model);
+        outgrow_earlier_logs(cluster, &self.model);
+        cluster.pass(10_000);
+        let assignment = undeletion::assignment(cluster, self.live, NAME, Some(interim));
+        persist(cluster, "an assignment", |cluster| {
+            call(cluster, AssignName(assignment.clone()))?.pop()?.ok()
+        });
+        self.model.wants_rejoin.set(true);
+    }
+
     fn restore(&mut self, cluster: &mut Cluster) {
         let earliest_ms = self.since_ms + 2 * BACKUP_INTERVAL_MS as i64;
         let end_ms = persist(cluster, "the wait for a history", |cluster| {

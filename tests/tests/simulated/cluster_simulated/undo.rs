@@ -12,3 +12,8 @@ fn clients_that_run_while_their_topic_is_undone_skip_nothing_and_gain_no_access(
         assert!(coverage.counts().contains_key(&effect), "{effect:?}");
     }
 }
+
+#[test]
+fn a_member_that_keeps_its_positions_through_a_rebalance_skips_nothing() {
+    for_each_seed(4, undo::undelete_under_a_rejoin);
+}
