@@ -111,8 +111,9 @@ pub(crate) fn find(
 
 fn check_size(definition: &Definition) -> Outcome<()> {
     let mib = SCHEMA_BYTES_MAX >> 20;
+    let contract_bytes = json!(definition.contract).to_string().len();
     require!(
-        definition.text.len() <= SCHEMA_BYTES_MAX,
+        definition.text.len().max(contract_bytes) <= SCHEMA_BYTES_MAX,
         SchemaTooLarge,
         "The schema is larger than {mib} MiB."
     );
@@ -124,6 +125,17 @@ fn check_writable(state: &State, subject: Option<&str>) -> Outcome<()> {
     let what = subject.map_or_else(|| "The registry".to_owned(), |it| format!("Subject {it}"));
     require!(is_writable, NotPermitted, "{what} is in read-only mode.");
     Ok(())
+}
+
+/// Such a config may ask for a rule that every new schema must have.
+fn check_supported(state: &State, subject: Option<&str>) -> Outcome<()> {
+    let Some(setting) = state.own_config(subject).and_then(|it| it.unsupported) else {
+        return Ok(());
+    };
+    let path = subject.map_or_else(String::new, |it| format!("/{it}"));
+    Err(Code::InvalidRules.error(format!(
+        "Another registry has set `{setting}`, which is not supported. To go on without it, send DELETE /config{path}."
+    )))
 }
 
 pub(crate) fn version_json(subject: &str, version: Version, definition: &Definition) -> Value {
@@ -158,17 +170,24 @@ pub(crate) fn register(state: &State, subject: &str, request: &Registration) -> 
     {
         return import(state, subject, request, id);
     }
+    let latest = state.version(subject, None, false).ok();
+    let latest = latest.map(|it| &state.definition_of(it).contract);
+    let mut inherited = request.definition.clone();
+    latest.inspect(|it| inherited.contract.inherit(it));
     // Serializers register at every start, which must work in every mode.
-    if let Some(known) = find(state, subject, &request.definition, false)?
-        && request.id.is_none_or(|it| it == known.id)
-    {
+    let mut known = find(state, subject, &inherited, false)?;
+    if known.is_none() && inherited != request.definition {
+        known = find(state, subject, &request.definition, false)?;
+    }
+    if let Some(known) = known.filter(|known| request.id.is_none_or(|it| it == known.id)) {
         return Ok(Plan {
             records: Vec::new(),
             response: version_json(subject, known, state.definition_of(known)),
         });
     }
-    let candidate = Candidate::new(state, &request.definition)?;
-    let definition = &candidate.definition;
+    let mut candidate = Candidate::new(state, &inherited)?;
+    check_supported(state, None)?;
+    check_supported(state, Some(subject))?;
     check_writable(state, Some(subject))?;
     require!(
         request.id.is_none(),
@@ -181,7 +200,7 @@ pub(crate) fn register(state: &State, subject: &str, request: &Registration) -> 
         NotPermitted,
         "Subject {subject} is in import mode, so the schema needs an id."
     );
-    for reference in &definition.references {
+    for reference in &candidate.definition.references {
         let found = state.version(&reference.subject, Some(reference.version), false);
         require!(
             found.is_ok(),
@@ -205,9 +224,14 @@ pub(crate) fn register(state: &State, subject: &str, request: &Registration) -> 
         json!(state.level(Some(subject)))
     );
     let fingerprint = candidate.schema.fingerprint();
-    let known = state
-        .ids()
-        .find(|id| state.is_same(*id, definition, fingerprint));
+    let is_numbered = latest.is_some_and(|it| it.version().is_some());
+    candidate.definition.contract.prepare(number, is_numbered);
+    let definition = &candidate.definition;
+    let has_contract = |it: &Definition| it.contract == definition.contract;
+    let known = state.ids().find(|id| {
+        state.is_same(*id, definition, fingerprint)
+            && state.definition(*id).is_some_and(|it| has_contract(it))
+    });
     let id = known.or(state.highest_id.checked_add(1));
     let version = Version {
         number,
@@ -383,10 +407,12 @@ pub(crate) fn set_config(
             records: vec![Record::tombstone(key)],
         });
     };
+    check_supported(state, subject)?;
     let old = state.own_config(subject).unwrap_or_default();
     let stored = Config {
         level: new.level.or(old.level),
         normalize: new.normalize.or(old.normalize),
+        unsupported: None,
     };
     let mut response = json!({"compatibility": new.level.unwrap_or(state.level(subject))});
     if let Some(normalize) = new.normalize {

@@ -22,3 +22,4 @@ mod state;
 mod store;
 
 pub use api::{CHALLENGE, CONTENT_TYPE};
+pub use record::unsupported_setting;

@@ -1,11 +1,26 @@
 //! The records of `_schemas`, as Confluent's registry and Karapace write them. Both parts are JSON.
 
-use crate::schema::Definition;
+use crate::schema::{Definition, without_empty};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 /// The subject of the `NOOP` record that keeps the highest id. Other registries skip it.
 pub(crate) const HIGHEST_ID_SUBJECT: &str = "millrace-highest-id";
+
+/// The first member of a config that changes what is registered, in a way that we do not follow.
+/// The API, the topic's reader and the import all refuse these.
+pub fn unsupported_setting(config: &Map<String, Value>) -> Option<&'static str> {
+    let names = [
+        "alias",
+        "compatibilityGroup",
+        "defaultMetadata",
+        "defaultRuleSet",
+        "overrideMetadata",
+        "overrideRuleSet",
+    ];
+    let is_set = |name: &&str| config.get(*name).and_then(without_empty).is_some();
+    names.into_iter().find(is_set)
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
@@ -96,6 +111,9 @@ pub(crate) struct Config {
     /// It has no effect, because schemas are always compared in their normal form.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) normalize: Option<bool>,
+    /// The [`unsupported_setting`] that another registry has stored.
+    #[serde(skip)]
+    pub(crate) unsupported: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

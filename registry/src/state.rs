@@ -1,7 +1,7 @@
 //! What the records of `_schemas` add up to. A clone takes constant time.
 
 use crate::error::{Code, Outcome, require};
-use crate::record::{Config, Key, KeyType, Level, Mode, StoredVersion};
+use crate::record::{Config, Key, KeyType, Level, Mode, StoredVersion, unsupported_setting};
 use crate::schema::{Definition, Fingerprint, Reference, Schema};
 use anyhow::{Context, Result, anyhow, ensure};
 use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
@@ -65,7 +65,18 @@ impl State {
             (KeyType::Schema, Some(value)) => self.put(serde_json::from_slice(value)?),
             (KeyType::Schema, None) => self.erase(&subject.zip(key.version).context("no version")?),
             (KeyType::Config, Some(value)) => {
-                (self.configs).insert_mut(subject, serde_json::from_slice(value)?);
+                let config = Config {
+                    unsupported: unsupported_setting(&serde_json::from_slice(value)?),
+                    ..serde_json::from_slice(value)?
+                };
+                if let Some(setting) = config.unsupported {
+                    tracing::warn!(
+                        ?subject,
+                        setting,
+                        "an unsupported config blocks new schemas"
+                    );
+                }
+                self.configs.insert_mut(subject, config);
             }
             (KeyType::Config, None) => drop(self.configs.remove_mut(&subject)),
             (KeyType::Mode, _) => match members.mode {
@@ -266,6 +277,7 @@ impl State {
         let own = &stored.definition;
         let compute = || self.parse(own).ok().map(|it| it.fingerprint());
         own.schema_type == definition.schema_type
+            && own.contract.matches(&definition.contract)
             && own.references.len() == definition.references.len()
             && (own.references.iter()).all(|it| definition.references.contains(it))
             && *stored.fingerprint.get_or_init(compute) == Some(fingerprint)

@@ -48,7 +48,7 @@ def test_a_schema_has_one_id_in_every_spelling_and_subject(api, topic):
         ("POST", "/subjects/known/versions", definition("{}", "XML"), 42201),
         ("POST", "/subjects/known/versions", definition(record("Known", NOTE | {"type": "text"})), 42201),
         ("POST", "/subjects/known/versions", definition('"int"', id=77), 42205),
-        ("POST", "/subjects/known/versions", definition('"int"', ruleSet={"domainRules": [{"name": "rule"}]}), 42210),
+        ("PUT", "/config/known", {"defaultRuleSet": {"domainRules": [{"name": "rule"}]}}, 42210),
         ("POST", "/subjects/known/versions", b"[", 400),
         ("POST", "/subjects/:.other:known/versions", definition('"int"'), 42208),
         ("GET", "/exporters", None, 42205),

@@ -214,3 +214,27 @@ def test_a_broker_refuses_an_id_of_another_subject(cluster, api, topic):
     assert produce(with_id(foreign)) == KafkaError.INVALID_RECORD
     assert produce(None, b"tombstone") is None
     assert [it.key for it in Confluent().fetch(cluster.bootstrap, topic, 2)] == [b"any key", b"tombstone"]
+
+
+def test_a_rule_reaches_serializers_and_imports_and_stops_the_produce_command(api, cluster, topic, tmp_path):
+    rules = {"domainRules": [{"name": "protect", "kind": "TRANSFORM", "mode": "WRITEREAD", "type": "ENCRYPT"}]}
+    metadata = {"properties": {"owner": "clinic"}}
+    schema_id = api.register(f"{topic}-value", record("Patient"), ruleSet=rules, metadata=metadata)
+    latest = SchemaRegistryClient({"url": api.url}).get_latest_version(f"{topic}-value")
+    assert [it.name for it in latest.schema.rule_set.domain_rules] == ["protect"]
+    flags = ["--bootstrap", cluster.bootstrap, "--registry", api.url]
+    assert "has the rule `protect`" in millrace_command.error("topic", "produce", topic, "--schema", *flags, stdin=b'{"id": 1}\n')
+    with running_cluster(controllers=1) as other, serving(other.bootstrap, tmp_path / "log") as target:
+        millrace_command.output("schema", "import", "--from", api.url, "--registry", target.url)
+        imported = target.get(f"/schemas/ids/{schema_id}")
+    assert (imported["ruleSet"], imported["metadata"]) == (rules, metadata)
+
+
+def test_a_json_file_that_is_no_json_schema_does_not_become_one(api, topic, tmp_path):
+    schema_id = api.register(topic, record("Saved"))
+    file = tmp_path / "saved.json"
+    create = ["schema", "create", f"{topic}-copy", file, "--registry", api.url]
+    file.write_text('{"id": 7}')
+    assert "add --type json" in millrace_command.error(*create)
+    file.write_bytes(millrace_command.output("schema", "get", topic, "--json", "--registry", api.url))
+    assert millrace_command.result(*create)["id"] == schema_id

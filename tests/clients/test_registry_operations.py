@@ -149,6 +149,17 @@ def test_a_deleted_topic_is_not_replaced_and_can_be_undeleted(tmp_path):
         assert api.register("B", record("B")) == first + 1
 
 
+def test_added_partitions_are_ignored_while_they_are_empty(tmp_path):
+    with running_cluster(controllers=1) as cluster, serving(cluster.bootstrap, tmp_path / "log") as api:
+        first = api.register("A", record("A"))
+        flags = ["_schemas", "--bootstrap", cluster.bootstrap]
+        millrace_command.output("topic", "alter", "--partitions", 3, *flags)
+        assert api.register("B", record("B")) == first + 1
+        millrace_command.output("topic", "produce", "--partition", 2, "-K", ":", *flags, stdin=b"key:value\n")
+        api.restart()
+        wait_until(lambda: "partition 2 of the topic _schemas has records" in (tmp_path / "log").read_text(), "the refusal")
+
+
 def test_a_registry_needs_only_the_permissions_of_the_manual_and_exposes_no_password(dev, tmp_path):
     cluster = dev("--secure", "--no-registry")
     security, profile = cluster["security"], ["--profile", cluster["profile"]]

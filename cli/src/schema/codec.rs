@@ -1,7 +1,7 @@
 //! Converts the keys and values of `topic consume` and `topic produce` to and from JSON.
 
 use super::client::{Registry, Version, if_found};
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use registry::schema::Schema;
 use std::collections::HashMap;
 use wire::schema_id;
@@ -59,6 +59,11 @@ impl Decoder {
         let Some(definition) = if_found(self.registry.definition(id))? else {
             return Ok(Err(format!("{} does not have it", self.registry)));
         };
+        if let Some(rule) = definition.contract.encoding_rule() {
+            return Ok(Err(format!(
+                "its rule `{rule}` has changed the record's bytes"
+            )));
+        }
         Ok(self
             .registry
             .parse(&definition)?
@@ -85,6 +90,10 @@ impl Encoder {
         };
         let (id, definition) = load().with_context(|| format!("cannot get the schema {name}"))?;
         ensure!(id > 0, "a schema's id must be positive");
+        // It could be an encryption.
+        if let Some(rule) = definition.contract.rule_for_writers() {
+            bail!("schema {id} has the rule `{rule}`, which only a client's serializer can run");
+        }
         Ok(Encoder {
             id,
             schema: registry.parse(&definition)??,

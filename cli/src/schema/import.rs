@@ -2,12 +2,11 @@
 
 use super::client::{Registry, Version, if_found, parse_url};
 use crate::output::{Format, counted};
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use process_support::parse;
 use reqwest::Method;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
@@ -89,22 +88,23 @@ fn read(source: &Registry) -> Result<Contents> {
         // Karapace also lists a subject that has only a config.
         let all: Option<Vec<i32>> = if_found(source.get(&path, "deleted=true"))?;
         for number in all.unwrap_or_default() {
-            let found: Value = source.version(subject, Some(number))?;
-            let rules = found["ruleSet"].as_object().into_iter().flatten();
-            ensure!(
-                rules.filter_map(|it| it.1.as_array()).all(Vec::is_empty),
-                "version {number} of {subject} has data rules, which are not supported"
-            );
+            let found: Version = source.version(subject, Some(number))?;
             let key = (subject.clone(), number);
             if !live.contains(&number) {
                 contents.deleted.insert(key.clone());
             }
-            contents.versions.insert(key, Version::deserialize(found)?);
+            contents.versions.insert(key, found);
         }
     }
     for subject in subjects.into_iter().map(Some).chain([None]) {
         let path = Vec::from_iter(["config"].into_iter().chain(subject.as_deref()));
-        let config: Option<Value> = if_found(source.get(&path, ""))?;
+        let config: Option<Map<String, Value>> = if_found(source.get(&path, ""))?;
+        if let Some(setting) = config.as_ref().and_then(registry::unsupported_setting) {
+            bail!(
+                "/{} has `{setting}`, which is not supported; nothing was changed",
+                path.join("/")
+            );
+        }
         if let Some(level) = config.as_ref().and_then(|it| it.get("compatibilityLevel")) {
             contents.levels.insert(subject, level.clone());
         }

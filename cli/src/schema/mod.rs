@@ -21,6 +21,10 @@ use serde_json::{Value, json};
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
+/// A JSON Schema that constrains or defines anything has one of these at its top.
+const JSON_KEYWORDS: &str = "$schema $id $ref $defs definitions type properties patternProperties \
+    additionalProperties required items enum const allOf anyOf oneOf not if";
+
 #[derive(Args)]
 pub(crate) struct Arguments {
     #[command(subcommand)]
@@ -216,12 +220,35 @@ impl Candidate {
             (None, _) => bail!("name the schema's format with --type avro, protobuf or json"),
         };
         let text = crate::input::parse_file(&self.file, |it| Ok(it.replace("\r\n", "\n")))?;
-        Ok(json!(Definition {
+        let mut definition = Definition {
             schema_type,
-            references: self.reference.clone(),
             text,
-        }))
+            ..Definition::default()
+        };
+        if self.schema_type.is_none() && schema_type == SchemaType::Json {
+            let file = self.file.display();
+            definition = schema_in_json_file(definition).with_context(|| file.to_string())?;
+        }
+        definition.references.extend(self.reference.iter().cloned());
+        Ok(json!(definition))
     }
+}
+
+/// Any object is a valid JSON Schema, and one without a keyword accepts every value. The output of
+/// `schema get --json` and the body of a request stand for the schema that they hold.
+fn schema_in_json_file(file: Definition) -> Result<Definition> {
+    // The registry explains what is wrong with any other text.
+    let Ok(Value::Object(members)) = serde_json::from_str(&file.text) else {
+        return Ok(file);
+    };
+    if members.get("schema").is_some_and(Value::is_string) {
+        return Ok(serde_json::from_value(members.into())?);
+    }
+    ensure!(
+        JSON_KEYWORDS.split(' ').any(|it| members.contains_key(it)),
+        "it does not look like a JSON Schema; if it is one, add --type json"
+    );
+    Ok(file)
 }
 
 fn create(registry: &Registry, candidate: &Candidate, format: Format) -> Result<()> {

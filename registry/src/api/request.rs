@@ -2,7 +2,7 @@
 
 use crate::changes::Registration;
 use crate::error::{Code, Outcome, require};
-use crate::record::{Config, Mode};
+use crate::record::{Config, Mode, unsupported_setting};
 use crate::schema::Definition;
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
@@ -10,17 +10,6 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 const SUBJECT_BYTES_MAX: usize = 512;
-/// The members of a schema or a config that ask for data rules, or for contexts.
-const UNSUPPORTED: [&str; 8] = [
-    "alias",
-    "compatibilityGroup",
-    "defaultMetadata",
-    "defaultRuleSet",
-    "metadata",
-    "overrideMetadata",
-    "overrideRuleSet",
-    "ruleSet",
-];
 
 pub(super) fn segments(path: &str) -> Outcome<Vec<String>> {
     let decoded = path.split('/').filter(|it| !it.is_empty()).map(|segment| {
@@ -101,24 +90,12 @@ impl Query {
 }
 
 fn members(body: &[u8]) -> Outcome<Map<String, Value>> {
-    fn is_empty(value: &Value) -> bool {
-        match value {
-            Value::Array(items) => items.is_empty(),
-            Value::Object(members) => members.values().all(is_empty),
-            other => other.is_null(),
-        }
-    }
     let invalid = |error| Code::BadRequest.error(format!("The body is not a JSON object: {error}"));
-    let members: Map<String, Value> = serde_json::from_slice(body).map_err(invalid)?;
-    for name in UNSUPPORTED {
-        let is_absent = members.get(name).is_none_or(is_empty);
-        require!(
-            is_absent,
-            InvalidRules,
-            "`{name}` is not supported: this registry has no data rules, metadata or contexts."
-        );
+    let members = serde_json::from_slice(body).map_err(invalid)?;
+    match unsupported_setting(&members) {
+        Some(name) => Err(Code::InvalidRules.error(format!("`{name}` is not supported."))),
+        None => Ok(members),
     }
-    Ok(members)
 }
 
 pub(super) fn registration(body: &[u8]) -> Outcome<Registration> {
@@ -150,6 +127,7 @@ pub(super) fn config(body: &[u8]) -> Outcome<Config> {
     let config = Config {
         level: choice(text),
         normalize: members.get("normalize").and_then(Value::as_bool),
+        unsupported: None,
     };
     require!(
         config.level.is_some() || text.is_none() && config.normalize.is_some(),

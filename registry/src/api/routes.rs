@@ -68,7 +68,8 @@ impl Call<'_> {
             }
             ("GET", ["contexts"]) => json!(["."]),
             (_, ["contexts" | "exporters" | "dek-registry", ..]) => {
-                let text = "Contexts, exporters and data rules are not supported.";
+                let text =
+                    "Contexts, exporters and the registry of encryption keys are not supported.";
                 return Err(Code::NotPermitted.error(text));
             }
             _ => return Err(not_found()),

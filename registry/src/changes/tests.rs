@@ -30,11 +30,21 @@ impl Registry {
                 schema_type: SchemaType::Avro,
                 references: Vec::new(),
                 text: text.to_owned(),
+                ..Definition::default()
             },
             id: None,
             version: None,
         };
         self.apply(register(&self.state, subject, &request).unwrap())
+    }
+
+    fn register_body(&mut self, subject: &str, body: Value) -> Outcome<Value> {
+        let request = Registration {
+            definition: serde_json::from_value(body).unwrap(),
+            id: None,
+            version: None,
+        };
+        Ok(self.apply(register(&self.state, subject, &request)?))
     }
 
     fn restart(&mut self) {
@@ -88,4 +98,46 @@ fn the_id_of_an_unreadable_record_is_not_given_out() {
     let value = br#"{"subject":"a","version":1,"id":7,"schema":"","schemaType":"XML"}"#;
     assert!(registry.state.apply(&key, Some(value)).is_err());
     assert_eq!(registry.register("b", r#""int""#)["id"], 8);
+}
+
+#[test]
+fn rules_and_metadata_are_stored_and_later_versions_inherit_them() {
+    let mut registry = Registry::default();
+    let rules = json!({"domainRules": [{"name": "protect", "type": "ENCRYPT"}]});
+    let metadata = |number| json!({"properties": {"owner": "clinic", "confluent:version": number}});
+    let body = json!({"schema": r#""int""#, "ruleSet": rules, "metadata": metadata("1")});
+    let first = registry.register_body("a", body).unwrap();
+    registry.restart();
+    assert_eq!(registry.register("a", r#""int""#), first);
+    let second = registry.register("a", r#""long""#);
+    assert_eq!(second["ruleSet"], rules);
+    assert_eq!(second["metadata"], metadata("2"));
+    assert_eq!(registry.register("a", r#""long""#), second);
+
+    // A serializer without the rule must not get the id of the schema that has it.
+    let plain = serde_json::from_value(json!({"schema": r#""int""#})).unwrap();
+    assert!(find(&registry.state, "a", &plain, false).unwrap().is_none());
+    assert_eq!(registry.register("b", r#""int""#)["id"], 3);
+
+    let body = json!({"schema": r#""long""#, "ruleSet": {"domainRules": []}, "metadata": {}});
+    let third = registry.register_body("a", body).unwrap();
+    let expected = json!({"subject": "a", "version": 3, "id": 4, "schema": r#""long""#});
+    assert_eq!(third, expected);
+}
+
+#[test]
+fn a_default_rule_of_another_registry_blocks_new_schemas_until_its_config_is_deleted() {
+    for subject in [None, Some("a")] {
+        let mut registry = Registry::default();
+        let known = registry.register("a", r#""int""#);
+        let key = Key::of(KeyType::Config, subject).to_bytes();
+        let config = br#"{"defaultRuleSet":{"domainRules":[{"name":"protect"}]}}"#;
+        registry.state.apply(&key, Some(config)).unwrap();
+        assert_eq!(registry.register("a", r#""int""#), known);
+        let refusal = registry.register_body("a", json!({"schema": r#""long""#}));
+        assert!(refusal.unwrap_err().message.contains("defaultRuleSet"));
+        assert!(set_config(&registry.state, subject, Some(Config::default())).is_err());
+        registry.apply(set_config(&registry.state, subject, None).unwrap());
+        assert_eq!(registry.register("a", r#""long""#)["version"], 2);
+    }
 }

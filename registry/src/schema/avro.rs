@@ -1,6 +1,6 @@
 //! Parses Avro schemas.
 
-use super::avro_data::{self, Encoder};
+use super::avro_data;
 use super::{Dependency, parse_json};
 use anyhow::{Context, Result};
 use apache_avro::Schema;
@@ -68,7 +68,7 @@ impl Avro {
     }
 
     pub(super) fn encode(&self, value: &Value, bytes: &mut Vec<u8>) -> Result<()> {
-        Encoder::new(&self.names()?).encode(self.root(), value, false, bytes)
+        avro_data::encode(self.root(), &self.names()?, value, bytes)
     }
 }
 
@@ -166,6 +166,13 @@ fn normalize(schema: &mut Value, namespace: &str) {
             format!("{namespace}.{name}")
         }
     };
+    // Java drops these from a type without a name, so its serializers do not send them.
+    if let Value::Object(members) = schema
+        && let Some(Value::String(kind)) = members.get("type")
+        && (PRIMITIVES.contains(&kind.as_str()) || kind == "array" || kind == "map")
+    {
+        members.retain(|key, _| !matches!(key.as_str(), "name" | "namespace" | "doc" | "aliases"));
+    }
     match schema {
         Value::String(name) if !PRIMITIVES.contains(&name.as_str()) => {
             *name = qualified(name, namespace);

@@ -62,6 +62,34 @@ fn needs_name(branch: &Schema, branches: &[Schema], names: &ResolvedSchema<'_>) 
         && alike.count() > 1
 }
 
+/// Whether the key of an object with one member selects this branch of a union.
+fn is_name_of(branch: &Schema, key: &str) -> bool {
+    let name = branch_name(branch);
+    name == key || name.rsplit('.').next() == Some(key)
+}
+
+/// Confluent's serializers write no length if the whole schema is `bytes`.
+fn is_raw(root: &Schema) -> bool {
+    matches!(encoded(root), Encoded::Primitive("bytes"))
+}
+
+pub(super) fn encode(
+    schema: &Schema,
+    names: &ResolvedSchema<'_>,
+    value: &Value,
+    bytes: &mut Vec<u8>,
+) -> Result<()> {
+    if !is_raw(schema) {
+        return Encoder::new(names).encode(schema, value, false, bytes);
+    }
+    let place = Place {
+        depth: 0,
+        is_default: false,
+    };
+    bytes.extend(content(schema, value, place, 0)?);
+    Ok(())
+}
+
 pub(super) fn decode(
     schema: &Schema,
     names: &ResolvedSchema<'_>,
@@ -72,6 +100,10 @@ pub(super) fn decode(
         rest: payload,
         json: String::new(),
     };
+    if is_raw(schema) {
+        decoder.push_bytes(schema, payload)?;
+        return Ok(decoder.json);
+    }
     decoder.value(schema, 0)?;
     let left = decoder.rest.len();
     ensure!(left == 0, "{left} bytes are left over");
@@ -129,6 +161,26 @@ impl<'a> Decoder<'a> {
         self.push(number.to_plain_string())
     }
 
+    /// The key of the next value, if that may be an object with one member.
+    fn sole_key(&self, schema: &'a Schema) -> Option<&'a str> {
+        match encoded(schema) {
+            Encoded::Record(record) if record.fields.len() == 1 => Some(&record.fields[0].name),
+            Encoded::Map(_) => {
+                let mut ahead = Decoder {
+                    json: String::new(),
+                    ..*self
+                };
+                match ahead.long().ok()? {
+                    1 => {}
+                    -1 => ahead.long().ok().map(drop)?,
+                    _ => return None,
+                }
+                str::from_utf8(ahead.bytes().ok()?).ok()
+            }
+            _ => None,
+        }
+    }
+
     /// Replaces the comma after the last member, if there is one.
     fn close(&mut self, bracket: char) {
         self.json.truncate(self.json.trim_end_matches(',').len());
@@ -168,7 +220,10 @@ impl<'a> Decoder<'a> {
                     branch.context("the union has no branch with its index")?,
                     self.names,
                 );
-                let is_named = needs_name(branch, branches, self.names);
+                let is_named = needs_name(branch, branches, self.names)
+                    || (self.sole_key(branch)).is_some_and(|key| {
+                        (branches.iter()).any(|it| is_name_of(follow(it, self.names), key))
+                    });
                 if is_named {
                     write!(self.json, "{{{}:", json!(branch_name(branch)))?;
                 }
@@ -227,6 +282,12 @@ struct Place {
     depth: usize,
     /// A default has no names of branches, and gives a decimal as its bytes.
     is_default: bool,
+}
+
+/// Data frames write their nullable integers with a point.
+fn whole_number(value: &Value) -> Option<i64> {
+    let is_exact = |it: &f64| it.fract() == 0.0 && it.abs() < 10_f64.powi(EXACT_DIGITS_MAX as i32);
+    (value.as_i64()).or_else(|| value.as_f64().filter(is_exact).map(|it| it as i64))
 }
 
 fn put_long(number: i64, bytes: &mut Vec<u8>) {
@@ -288,7 +349,10 @@ impl<'a> Encoder<'a> {
             (Encoded::Primitive("boolean"), Value::Bool(flag)) => bytes.push(u8::from(*flag)),
             (Encoded::Primitive(name @ ("int" | "long")), _) => {
                 let fits = |it: &i64| name == "long" || i32::try_from(*it).is_ok();
-                put_long(value.as_i64().filter(fits).with_context(mismatch)?, bytes);
+                put_long(
+                    whole_number(value).filter(fits).with_context(mismatch)?,
+                    bytes,
+                );
             }
             (Encoded::Primitive("float"), _) => {
                 let number = float().filter(|it| (*it as f32).is_finite() == it.is_finite());
@@ -385,19 +449,22 @@ impl<'a> Encoder<'a> {
         let named = wrapper
             .and_then(|it| it.iter().next())
             .and_then(|(key, inner)| {
-                let is_named = |name: String| name == *key || name.rsplit('.').next() == Some(key);
-                Some((
-                    (0..branches.len()).find(|it| is_named(branch_name(branch(*it))))?,
-                    inner,
-                ))
+                let index = (0..branches.len()).find(|it| is_name_of(branch(*it), key))?;
+                Some((index, inner))
             });
-        if let Some((index, inner)) =
-            named.filter(|it| needs_name(branch(it.0), branches, self.names))
-        {
-            return attempt(index, inner);
+        // A map or a record may have such a key too, but a name comes first.
+        let mut named_error = None;
+        if let Some((index, inner)) = named {
+            match attempt(index, inner) {
+                Err(error) if !needs_name(branch(index), branches, self.names) => {
+                    named_error = Some(error);
+                }
+                result => return result,
+            }
         }
         // Those that keep a value exactly come first.
         let rank = |index: &usize| match encoded(branch(*index)) {
+            Encoded::Primitive("int" | "long") if value.is_f64() => 3,
             Encoded::Primitive("int" | "long" | "string") => 0,
             Encoded::Primitive("double") => 1,
             _ => 2,
@@ -417,7 +484,7 @@ impl<'a> Encoder<'a> {
                 Err(error) => errors.push(format!("{error:#}")),
             }
         }
-        match (matches.pop(), named) {
+        match (matches.pop(), named_error) {
             (Some((_, bytes)), _) if matches.is_empty() => Ok(bytes),
             (Some((index, _)), _) => {
                 bail!(
@@ -425,7 +492,7 @@ impl<'a> Encoder<'a> {
                     branch_name(branch(index))
                 )
             }
-            (None, Some((index, inner))) => attempt(index, inner),
+            (None, Some(error)) => Err(error),
             (None, None) => bail!("no branch fits: {:.500}", errors.join("; or ")),
         }
     }

@@ -3,7 +3,7 @@
 use super::json_compatibility::Document;
 use super::{Dependency, parse_json};
 use anyhow::{Context, Result, anyhow, ensure};
-use jsonschema::Validator;
+use jsonschema::{Draft, Validator};
 use serde_json::Value;
 
 /// The member of `definitions` that holds a dependency begins with this.
@@ -30,6 +30,12 @@ impl Json {
     pub(super) fn parse(text: &str, dependencies: &[Dependency]) -> Result<Json> {
         let mut document = parse_json(text)?;
         let normal_form = document.to_string();
+        // Confluent's registry reads a dialect that it does not know as draft 7.
+        if Draft::Draft7.detect(&document) == Draft::Unknown
+            && let Value::Object(members) = &mut document
+        {
+            members.remove("$schema");
+        }
         link(&mut document, "", dependencies);
         for (
             index,
@@ -55,7 +61,7 @@ impl Json {
         let options = jsonschema::options().with_draft(document.draft()).offline();
         let validator = options
             .build(&document.0)
-            .map_err(|error| anyhow!("{error}"))?;
+            .map_err(|error| anyhow!("at #{}: {error}", error.instance_path()))?;
         Ok(Json {
             document,
             validator,

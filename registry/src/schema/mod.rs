@@ -3,17 +3,21 @@
 mod avro;
 mod avro_compatibility;
 mod avro_data;
+mod contract;
 mod json;
 mod json_compatibility;
 mod json_helper;
 mod protobuf;
 
+pub use self::contract::Contract;
+pub(crate) use self::contract::without_empty;
 pub use self::json_helper::run_if_helper;
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
+use std::panic::catch_unwind;
 use std::sync::Arc;
 
 pub(crate) const SCHEMA_BYTES_MAX: usize = 1 << 20;
@@ -45,7 +49,7 @@ impl SchemaType {
 }
 
 /// A schema as the API and the topic have it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Definition {
     #[serde(rename = "schemaType", default, deserialize_with = "null_as_default")]
     #[serde(skip_serializing_if = "SchemaType::is_avro")]
@@ -55,6 +59,8 @@ pub struct Definition {
     pub references: Vec<Reference>,
     #[serde(rename = "schema")]
     pub text: String,
+    #[serde(flatten)]
+    pub contract: Contract,
 }
 
 impl Definition {
@@ -114,13 +120,17 @@ impl Schema {
         let text = &definition.text;
         ensure!(!text.trim().is_empty(), "it is empty");
         let dependencies = &resolver.found;
-        Ok(Schema(match definition.schema_type {
-            SchemaType::Avro => Format::Avro(Box::new(avro::Avro::parse(text, dependencies)?)),
-            SchemaType::Protobuf => {
-                Format::Protobuf(protobuf::Protobuf::parse(text, dependencies)?)
-            }
-            SchemaType::Json => Format::Json(json::Json::parse(text, dependencies)?),
-        }))
+        let parse = || {
+            Ok(Schema(match definition.schema_type {
+                SchemaType::Avro => Format::Avro(Box::new(avro::Avro::parse(text, dependencies)?)),
+                SchemaType::Protobuf => {
+                    Format::Protobuf(protobuf::Protobuf::parse(text, dependencies)?)
+                }
+                SchemaType::Json => Format::Json(json::Json::parse(text, dependencies)?),
+            }))
+        };
+        // A registration parses the stored schemas too, and one of them must not stop all others.
+        catch_unwind(parse).unwrap_or_else(|_| bail!("the parser has failed on it"))
     }
 
     pub(crate) fn fingerprint(&self) -> Fingerprint {

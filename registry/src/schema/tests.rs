@@ -8,6 +8,7 @@ fn parse(schema_type: SchemaType, text: &str) -> Schema {
         schema_type,
         references: Vec::new(),
         text: text.to_owned(),
+        ..Definition::default()
     };
     Schema::parse(&definition, &mut |_| bail!("it has no references")).unwrap()
 }
@@ -126,9 +127,19 @@ fn avro_values_have_the_bytes_of_the_specification() {
     let fixed = r#"{"type":"fixed","name":"F","size":3,"logicalType":"decimal","precision":4}"#;
     let events =
         r#"[{"type":"record","name":"A","fields":[]},{"type":"record","name":"B","fields":[]}]"#;
-    let cases: [(&str, &str, &[u8]); 9] = [
-        (decimal, r#""12.34""#, &[4, 4, 210]),
-        (decimal, r#""0.00""#, &[2, 0]),
+    let decimals = &format!(r#"{{"type":"array","items":{decimal}}}"#);
+    let weight = r#"["null","double",{"type":"map","values":"double"}]"#;
+    let cases: [(&str, &str, &[u8]); 12] = [
+        // Confluent's serializers write no length if the whole schema is `bytes`.
+        (r#""bytes""#, r#""hi""#, b"hi"),
+        (decimal, r#""12.34""#, &[4, 210]),
+        (decimals, r#"["12.34","0.00"]"#, &[4, 4, 4, 210, 2, 0, 0]),
+        (
+            weight,
+            r#"{"map":{"null":0.0}}"#,
+            b"\x04\x02\x08null\0\0\0\0\0\0\0\0\0",
+        ),
+        (r#"["long","double"]"#, "2.0", &[2, 0, 0, 0, 0, 0, 0, 0, 64]),
         (fixed, r#""-2""#, &[255, 255, 254]),
         (events, r#"{"B":{}}"#, &[2]),
         (r#"["float","long"]"#, "-65", &[2, 129, 1]),
@@ -153,6 +164,8 @@ fn avro_values_have_the_bytes_of_the_specification() {
         (decimal, "100"),
         (decimal, r#""1e999999999""#),
         (events, "{}"),
+        (r#""long""#, "12.5"),
+        (r#""long""#, "9007199254740993.0"),
     ] {
         let encoded = parse(SchemaType::Avro, text).encode(json.as_bytes(), None, &mut Vec::new());
         assert!(encoded.is_err(), "{json}");
@@ -202,8 +215,68 @@ fn one_name_for_two_schemas_is_refused() {
             version: 1,
         })),
         text: text.to_owned(),
+        ..Definition::default()
     };
     let mut lookup = |it: &Reference| Ok(Arc::new(definition(&it.subject, &[])));
     let error = Schema::parse(&definition("{}", &["true", "false"]), &mut lookup).err();
     assert!(error.unwrap().to_string().contains("two different schemas"));
+}
+
+#[test]
+fn avro_values_in_the_forms_of_other_tools_are_written_as_they_mean_them() {
+    let weight = r#"["null","double",{"type":"map","values":"double"}]"#;
+    let cases = [
+        (weight, json!({"double": 0.5}), json!(0.5)),
+        (weight, json!({"net": 0.5}), json!({"net": 0.5})),
+        (r#"["null","long"]"#, json!(12.0), json!(12)),
+    ];
+    for (text, given, meant) in cases {
+        let schema = parse(SchemaType::Avro, text);
+        assert_eq!(round_trip(&schema, &given, None), meant);
+    }
+}
+
+#[test]
+fn what_java_drops_from_an_avro_type_without_a_name_makes_no_other_schema() {
+    let fingerprint = |text| parse(SchemaType::Avro, text).fingerprint();
+    assert_eq!(
+        fingerprint(r#"{"type":"array","name":"tag","items":{"type":"bytes","doc":"Packed."}}"#),
+        fingerprint(r#"{"type":"array","items":"bytes"}"#)
+    );
+}
+
+#[test]
+fn an_unknown_json_dialect_is_draft_7() {
+    let text = r#"{"$schema":"https://example.com/house-style#","items":[{"type":"string"}]}"#;
+    let schema = parse(SchemaType::Json, text);
+    assert!(schema.encode(br#"["a",1]"#, None, &mut Vec::new()).is_ok());
+    assert!(schema.encode(b"[1]", None, &mut Vec::new()).is_err());
+}
+
+#[test]
+fn a_refusal_names_its_cause() {
+    let option = |rest: String| format!(r#"syntax = "proto3"; option (x){rest};"#);
+    let angles = option(format!(" = {{{}", "a< /* > */".repeat(200)));
+    let strings = option(format!(" = {{{}", "b: '}' a {".repeat(200)));
+    let dots = option(".a".repeat(200));
+    let postcode = r#"{"properties":{"postcode":{"minimum":null}}}"#;
+    let cases = [
+        (SchemaType::Protobuf, &*angles, "levels deep"),
+        (SchemaType::Protobuf, &*strings, "levels deep"),
+        (SchemaType::Protobuf, &*dots, "levels deep"),
+        (SchemaType::Protobuf, r#"edition = "2023";"#, "editions"),
+        (SchemaType::Json, postcode, "#/properties/postcode"),
+    ];
+    for (schema_type, text, cause) in cases {
+        let definition = Definition {
+            schema_type,
+            text: text.to_owned(),
+            ..Definition::default()
+        };
+        let error = Schema::parse(&definition, &mut |_| bail!("it has no references")).err();
+        let error = format!("{:#}", error.unwrap());
+        assert!(error.contains(cause), "{error}");
+    }
+    let comments = "// a < b. { \n".repeat(200);
+    parse(SchemaType::Protobuf, &format!("{comments}message A {{}}"));
 }

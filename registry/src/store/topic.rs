@@ -69,6 +69,8 @@ struct Location {
 pub(super) struct Topic {
     client: Client,
     location: Option<Location>,
+    /// So many partitions were found to be the first or empty.
+    checked_partitions: i32,
     /// An offset, and whether a committed record was read at it.
     pub(super) watched: Option<(i64, bool)>,
 }
@@ -94,6 +96,7 @@ impl Topic {
         Topic {
             client,
             location: None,
+            checked_partitions: 0,
             watched: None,
         }
     }
@@ -118,10 +121,16 @@ impl Topic {
                 let missing = Refusal(ErrorCode::UnknownTopicOrPartition.code());
                 return Err(missing).context(format!("the topic {NAME} was deleted; undelete it"));
             };
-            ensure!(
-                partitions.len() == 1,
-                "the topic {NAME} must have one partition"
-            );
+            // Partitions cannot be removed again. Registries write only to the first.
+            for index in self.checked_partitions.max(1)..i32::try_from(partitions.len())? {
+                let leader = metadata.leader(NAME, index)?;
+                let end = (self.client).offset_on(leader, (NAME, index), LATEST, READ_UNCOMMITTED);
+                ensure!(
+                    end.await? == 0,
+                    "partition {index} of the topic {NAME} has records, but only the first may"
+                );
+                self.checked_partitions = index + 1;
+            }
             self.location = Some(Location {
                 leader: metadata.leader(NAME, 0)?.to_owned(),
                 topic_id: metadata.topic_ids.get(NAME).copied().unwrap_or_default(),

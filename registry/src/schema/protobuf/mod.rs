@@ -1,9 +1,10 @@
 //! Compiles Protobuf schemas, and converts their messages to and from JSON.
 
 mod compatibility;
+mod nesting;
 mod printer;
 
-use super::{Dependency, NESTING_MAX};
+use super::Dependency;
 use anyhow::{Context, Result, anyhow, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use prost_reflect::prost::{Message, encoding};
@@ -85,14 +86,23 @@ impl Protobuf {
             name, definition, ..
         } in dependencies
         {
-            check_nesting(&definition.text)?;
+            nesting::check(&definition.text)?;
             texts.insert(name.clone(), definition.text.clone());
         }
-        check_nesting(text)?;
+        nesting::check(text)?;
         let descriptor = descriptor_bytes(text);
         let own = match &descriptor {
             Some(bytes) => File::decode_file_descriptor_proto(bytes.as_slice())?,
-            None => File::from_source(OWN_NAME, text).map_err(explain)?,
+            None => File::from_source(OWN_NAME, text).map_err(|error| {
+                let is_edition = text
+                    .lines()
+                    .any(|it| it.trim_start().starts_with("edition"));
+                if is_edition {
+                    explain(error).context("editions are not supported; use syntax = \"proto3\"")
+                } else {
+                    explain(error)
+                }
+            })?,
         };
         let name = own.name().to_owned();
         let mut compiler = protox::Compiler::with_file_resolver(Sources { own, texts });
@@ -214,17 +224,4 @@ pub(super) fn descriptor_bytes(text: &str) -> Option<Vec<u8>> {
 /// The `Debug` form has the line and the column.
 fn explain(error: protox::Error) -> anyhow::Error {
     anyhow!("{}", format!("{error:?}").replace(OWN_NAME, "schema"))
-}
-
-/// The parser limits the nesting of messages, but not that of an option's value.
-fn check_nesting(text: &str) -> Result<()> {
-    let mut depth = 0_usize;
-    for byte in text.bytes() {
-        depth = (depth + usize::from(byte == b'{')).saturating_sub(usize::from(byte == b'}'));
-        ensure!(
-            depth <= NESTING_MAX,
-            "it is nested more than {NESTING_MAX} levels deep"
-        );
-    }
-    Ok(())
 }

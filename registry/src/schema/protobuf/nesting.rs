@@ -1,0 +1,46 @@
+//! Limits how deeply a Protobuf source nests. The parser limits that for messages, but recurses
+//! without a limit along an option's name and value.
+
+use crate::schema::NESTING_MAX;
+use anyhow::{Result, ensure};
+
+pub(super) fn check(text: &str) -> Result<()> {
+    let mut brackets = 0_usize;
+    let mut dots = 0;
+    let mut rest = text.as_bytes();
+    while let Some((byte, after)) = rest.split_first() {
+        rest = after;
+        match byte {
+            b'"' | b'\'' => rest = after_string(rest, *byte),
+            b'/' if rest.starts_with(b"/") => rest = after_text(rest, b"\n"),
+            b'/' if rest.starts_with(b"*") => rest = after_text(&rest[1..], b"*/"),
+            // An option's value may have such comments.
+            b'#' => rest = after_text(rest, b"\n"),
+            b'{' | b'<' | b'[' => brackets += 1,
+            b'}' | b'>' | b']' => brackets = brackets.saturating_sub(1),
+            b'.' => dots += 1,
+            b';' | b'=' | b',' | b':' => dots = 0,
+            _ => {}
+        }
+        ensure!(
+            brackets.max(dots) <= NESTING_MAX,
+            "it is nested more than {NESTING_MAX} levels deep"
+        );
+    }
+    Ok(())
+}
+
+fn after_text<'a>(bytes: &'a [u8], end: &[u8]) -> &'a [u8] {
+    let position = bytes.windows(end.len()).position(|it| it == end);
+    position.map_or(&[], |it| &bytes[it + end.len()..])
+}
+
+fn after_string(mut bytes: &[u8], quote: u8) -> &[u8] {
+    loop {
+        match bytes {
+            [b'\\', _, rest @ ..] => bytes = rest,
+            [byte, rest @ ..] if *byte != quote && *byte != b'\n' => bytes = rest,
+            _ => return bytes.get(1..).unwrap_or_default(),
+        }
+    }
+}
