@@ -318,6 +318,19 @@ pub fn assignment(bytes: &[u8]) -> Result<Vec<TopicPartition>> {
     Ok(partitions)
 }
 
+/// Whether a `ConsumerProtocolSubscription` names the topic.
+fn subscribes_to(bytes: &[u8], topic: &str) -> Result<bool> {
+    let mut reader = Reader::new(bytes);
+    reader.read_i16()?;
+    for _ in 0..reader.read_i32()? {
+        let length = usize::try_from(reader.read_i16()?).unwrap_or(0);
+        if reader.read_bytes(length)? == topic.as_bytes() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Whether members of the group may hold positions in the logs that had the name before.
 pub fn has_old_positions(
     members: &StoredMembers,
@@ -327,10 +340,12 @@ pub fn has_old_positions(
 ) -> bool {
     match members {
         StoredMembers::Classic(generation) => {
-            let members = generation.members.iter();
+            let mut members = generation.members.iter();
             // Other protocols, such as that of Connect, have assignments of their own.
-            let assignments = members.filter_map(|it| assignment(&it.assignment).ok());
+            let assignments = (members.clone()).filter_map(|it| assignment(&it.assignment).ok());
+            // kafka-python can miss an empty assignment, and then keeps its positions.
             assignments.flatten().any(|(topic, _)| topic == name)
+                || members.any(|it| subscribes_to(&it.metadata, name).unwrap_or(false))
         }
         StoredMembers::Consumer(consumers) => {
             let members = consumers.members.iter();

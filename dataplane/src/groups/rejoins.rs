@@ -27,6 +27,8 @@ const METADATA_WAIT_MS: u64 = 1_000;
 /// For the next heartbeat of a removed member: twice the longest default interval. One that is
 /// slower gets records from its old position until then, and cannot commit them.
 const HEARTBEAT_WAIT_MS: u64 = 10_000;
+/// A group that rebalances all the time must not keep its topic from serving.
+const REMOVALS_MAX: u32 = 4;
 
 /// Runs for as long as the shard does. `have_all_reached` says whether every shard has applied the
 /// metadata up to an index.
@@ -84,11 +86,16 @@ struct Round<'a, I: Io> {
 
 impl<I: Io> Round<'_, I> {
     async fn run(&self) -> Result<(), ControlError> {
-        let old = self.remove(self.load_readers().await?).await?;
-        let deadline = self.await_members().await;
-        let rejoined = self.await_doubtful_groups(old, deadline).await?;
-        self.remove(rejoined).await?;
-        self.await_members().await;
+        let mut groups = self.load_readers().await?;
+        for removal in 1..=REMOVALS_MAX {
+            let old = self.remove(groups, removal == 1).await?;
+            let deadline = self.await_members().await;
+            self.warn_of_silent_members(&old);
+            groups = self.await_doubtful_groups(old, deadline).await?;
+            if groups.is_empty() {
+                break;
+            }
+        }
         (self.coordinator.removed.borrow_mut()).prune(self.services.io.now());
         self.report().await
     }
@@ -110,9 +117,14 @@ impl<I: Io> Round<'_, I> {
         Ok(groups)
     }
 
-    async fn remove(&self, groups: Vec<StoredGroup>) -> Result<Members, ControlError> {
+    async fn remove(
+        &self,
+        groups: Vec<StoredGroup>,
+        is_first: bool,
+    ) -> Result<Members, ControlError> {
         let now = self.services.io.now();
         self.coordinator.removed.borrow_mut().prune(now);
+        self.coordinator.removed.borrow_mut().trusts_commits = !is_first;
         let old = Members::from_iter(groups.iter().map(|it| (it.name.clone(), ids(&it.members))));
         for group in &groups {
             let is_classic = matches!(group.members, StoredMembers::Classic(_));
@@ -137,8 +149,19 @@ impl<I: Io> Round<'_, I> {
         deadline
     }
 
+    fn warn_of_silent_members(&self, old: &Members) {
+        let removed = self.coordinator.removed.borrow();
+        for (group, members) in old {
+            if let Some(member) = members.iter().find(|it| !removed.is_aware(it)) {
+                let group = Printable(group);
+                let member = Printable(member);
+                tracing::warn!(%group, %member, "a member has not noticed that its topic was restored; restart it");
+            }
+        }
+    }
+
     /// The groups that may have rejoined with their old positions, once they have. Their rebalance
-    /// is over then, so a second removal makes them drop those.
+    /// is over then, so another removal makes them drop those.
     async fn await_doubtful_groups(
         &self,
         mut old: Members,

@@ -16,6 +16,9 @@ pub(super) struct RemovedMembers {
     /// Members of classic groups that no heartbeat has told. kafka-python keeps its positions if it
     /// learns of its removal in the middle of a rebalance.
     doubtful: BTreeSet<Name>,
+    /// Whether a refused commit ends the doubt too. It may have been the first step of a rebalance,
+    /// but a member that commits after every poll is hardly ever told in another way.
+    pub(super) trusts_commits: bool,
     /// By group, those that have not fetched their offsets since, each with the end of the wait.
     stale: BTreeMap<String, BTreeMap<Name, Instant>>,
 }
@@ -30,6 +33,10 @@ impl RemovedMembers {
 
     pub(super) fn are_all_aware(&self) -> bool {
         self.unaware.is_empty()
+    }
+
+    pub(super) fn is_aware(&self, member: &str) -> bool {
+        !self.unaware.contains(member)
     }
 
     pub(super) fn may_keep_positions(&self, member: &Name) -> bool {
@@ -50,13 +57,13 @@ impl RemovedMembers {
         if self.unaware.is_empty() {
             return;
         }
-        let (member, is_heartbeat) = match question {
+        let (member, ends_doubt) = match question {
             GroupQuestion::Join(_, _, join) => (&join.member_id, false),
             GroupQuestion::Sync(_, _, sync) => (&sync.sender.member_id, false),
             GroupQuestion::Change(_, _, change) => match &**change {
                 // In the other protocols, only a heartbeat makes a member rejoin.
                 Change::Commit(commit) if self.doubtful.contains(&commit.sender.member_id) => {
-                    (&commit.sender.member_id, false)
+                    (&commit.sender.member_id, self.trusts_commits)
                 }
                 _ => return,
             },
@@ -65,7 +72,7 @@ impl RemovedMembers {
             GroupQuestion::RosterHeartbeat(_, _, heartbeat) => (&heartbeat.member_id, true),
             _ => return,
         };
-        if self.unaware.remove(member) && is_heartbeat {
+        if self.unaware.remove(member) && ends_doubt {
             self.doubtful.remove(member);
         }
     }

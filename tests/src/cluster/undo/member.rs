@@ -85,10 +85,18 @@ fn check(code: i16) -> Result<(), ErrorCode> {
     }
 }
 
-/// A `ConsumerProtocolAssignment` with all partitions.
-fn assignment() -> Vec<u8> {
-    let mut bytes = vec![0, 0, 0, 0, 0, 1, 0, NAME.len() as u8];
-    bytes.extend(NAME.bytes());
+/// The beginning of both a `ConsumerProtocolSubscription` and a `ConsumerProtocolAssignment`.
+fn subscription() -> Vec<u8> {
+    [&[0, 0, 0, 0, 0, 1, 0, NAME.len() as u8], NAME.as_bytes()].concat()
+}
+
+/// All partitions, or in odd generations none. The member reads them all the same, as kafka-python
+/// does if it misses the end of its rebalance.
+fn assignment(generation: i32) -> Vec<u8> {
+    if generation % 2 == 1 {
+        return vec![0; 6];
+    }
+    let mut bytes = subscription();
     bytes.extend(PARTITIONS.to_be_bytes());
     bytes.extend((0..PARTITIONS).flat_map(i32::to_be_bytes));
     bytes
@@ -117,9 +125,10 @@ impl Member {
     }
 
     async fn join_group(&mut self) -> Result<(), ErrorCode> {
+        let subscription = subscription();
         let protocols = [JoinGroupRequestProtocol {
             name: "range",
-            metadata: b"",
+            metadata: &subscription,
         }];
         let id = self.id.clone();
         let request = AnyRequest::JoinGroup(JoinGroupRequest {
@@ -156,7 +165,7 @@ impl Member {
 
     async fn sync(&mut self) -> Result<(), ErrorCode> {
         let id = self.id.clone();
-        let assignment = assignment();
+        let assignment = assignment(self.generation);
         let assignments = [SyncGroupRequestAssignment {
             member_id: &id,
             assignment: &assignment,

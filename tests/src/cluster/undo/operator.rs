@@ -45,13 +45,7 @@ impl Operator {
     }
 
     pub(super) fn step(&mut self, cluster: &mut Cluster) {
-        // A running group without offsets makes a replacement fail.
-        persist(cluster, "the group's first commit", |cluster| {
-            let group = GROUP.to_owned();
-            let which = OffsetSelection::All;
-            let offsets = call(cluster, FetchOffsets { group, which })?;
-            offsets.iter().any(|it| it.topic == self.live).then_some(())
-        });
+        await_commit(cluster, self.live);
         (0..cluster.draw(8)).for_each(|_| disturb(cluster, 3_000));
         match cluster.draw(10) {
             0 => self.undelete(cluster),
@@ -101,6 +95,7 @@ impl Operator {
 
     /// The member learns of its removal from its own attempt to rejoin.
     pub(super) fn undelete_under_a_rejoin(&mut self, cluster: &mut Cluster) {
+        await_commit(cluster, self.live);
         cluster.pass(10_000);
         delete(cluster, self.live);
         cluster.pass(2_000);
@@ -208,6 +203,16 @@ impl Operator {
             }
         }
     }
+}
+
+/// A running group without offsets makes a replacement fail.
+fn await_commit(cluster: &mut Cluster, topic: TopicId) {
+    persist(cluster, "the group's first commit", |cluster| {
+        let group = GROUP.to_owned();
+        let which = OffsetSelection::All;
+        let offsets = call(cluster, FetchOffsets { group, which })?;
+        offsets.iter().any(|it| it.topic == topic).then_some(())
+    });
 }
 
 fn create(cluster: &mut Cluster, model: &Model) -> TopicId {
