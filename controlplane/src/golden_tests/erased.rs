@@ -163,3 +163,28 @@ fn a_purge_covers_a_cancelled_replacement_that_was_loaded_under_another_name() {
     }
     assert!(state.image().is_purged(cancelled));
 }
+
+#[test]
+fn a_purge_covers_the_erased_copies_of_an_erased_copy() {
+    let mut image = meta_state().image().clone();
+    image.feature_level = Level::GUARDED_RESTORES;
+    let [second, first, other, unknown] = [0xf0, 0xf1, 0xf2, 0xf3].map(|byte| TopicId([byte; 16]));
+    for (id, source) in [(first, TOPIC), (second, first), (other, unknown)] {
+        let copy = ErasedTopic {
+            source: Some(source),
+            ..erased("copy", ErasureStage::Expired, 70)
+        };
+        image.erased_topics.insert(id, copy);
+    }
+    let purge = MetaCommand::PurgeTopics(Purge {
+        topics: vec![TOPIC],
+        index_max: u64::MAX,
+        includes_tiers: true,
+    });
+    let mut state = MetaState::of(image);
+    for (index, command) in (1_000..).zip([MetaCommand::DeleteTopics(vec![TOPIC]), purge]) {
+        state.apply(Position { term: 9, index }, &command);
+    }
+    let purged = [first, second, other].map(|it| state.image().is_purged(it));
+    assert_eq!(purged, [true, true, false]);
+}

@@ -74,13 +74,17 @@ pub(super) fn purge(change: &mut Change, wanted: &Purge) -> Result<(), ControlEr
         let name = erased.get(&topic)?.name.clone();
         Some((origin, name))
     }));
-    let sources = BTreeSet::from_iter(topics.iter().map(|(id, _)| *id));
-    let is_copy = |id: &TopicId, it: &ErasedTopic| {
-        let is_new = it.stage == ErasureStage::Expired && !sources.contains(id);
-        is_new && it.source.is_some_and(|source| sources.contains(&source))
-    };
-    let copies = erased.iter().filter(|(id, it)| is_copy(id, it));
-    topics.extend(copies.map(|(id, it)| (*id, it.name.clone())));
+    let mut sources = BTreeSet::from_iter(topics.iter().map(|(id, _)| *id));
+    let mut unvisited = Vec::from_iter(sources.iter().copied());
+    // A copy may have had copies of its own.
+    while let Some(source) = unvisited.pop() {
+        for (id, it) in erased.iter().filter(|(_, it)| it.source == Some(source)) {
+            if it.stage == ErasureStage::Expired && sources.insert(*id) {
+                topics.push((*id, it.name.clone()));
+                unvisited.push(*id);
+            }
+        }
+    }
     topics.extend(cancel_loads(change, &sources));
     let has_store = change.image.store_claims.current.sequence > 0;
     let stage = if has_store {
