@@ -56,6 +56,14 @@ def test_only_an_install_forms_a_cluster():
     assert ("Job", "millrace-init") not in chart.parse(upgrade.stdout)
 
 
+def test_the_registry_needs_no_hook_to_log_in():
+    """`helm install --wait` runs hooks only once the registry is ready."""
+    pod = pod_of(chart.render("registry: {enabled: true}", security="secured")["Job", "millrace-init"])["spec"]
+    _, admin = pod["containers"]
+    assert admin["command"][1:4] == ["user", "create", "admin"]
+    assert {it["name"] for it in admin["volumeMounts"]} == {it["name"] for it in pod["volumes"]} >= {"admin"}
+
+
 @pytest.mark.parametrize("values", ["", "job: {helmHook: false}"])
 def test_argo_cd_creates_no_job_again(values):
     """It creates whatever is missing, except hooks."""
@@ -75,6 +83,7 @@ def test_helm_does_not_guess_the_security_of_a_cluster_that_it_cannot_see(flags)
     [
         ("listeners: {internal: {protocol: PLAINTEXT}}\nacls: {enabled: false}", "open to every client"),
         ("sasl: {admin: {username: root}}", "that of the user admin"),
+        ("sasl: {admin: {passwordSecretName: own}}\nregistry: {enabled: true}", "in registry.clientSecretName"),
     ],
 )
 def test_values_that_contradict_a_secured_release_are_refused(values, problem):

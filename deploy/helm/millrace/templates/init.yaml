@@ -3,6 +3,8 @@
 {{- if and (include "millrace.claimOf" (list . "broker")) (not (include "millrace.claimOf" (list . "controller"))) }}
 {{- fail "the brokers have volumes and the controllers have none: set formCluster=false and run `millrace restore`, or delete the brokers' claims to start anew" }}
 {{- end }}
+{{- $admin := .Values.sasl.admin }}
+{{- $createsAdmin := and (.Values.registry).enabled $admin.passwordSecretName }}
 {{- /* The network policies admit pods with these labels. */}}
 {{- $labels := include "millrace.labels" (list . "defaults") -}}
 # Forms the cluster, and leaves an existing one as it is. It is no hook, because `helm install --wait` runs those only when all pods are ready.
@@ -60,6 +62,21 @@ spec:
             limits: {memory: 128Mi}
           volumeMounts:
             {{- include "millrace.controlMounts" . | nindent 12 }}
+        {{- if $createsAdmin }}
+        # The registry is ready only once it can log in.
+        - name: admin
+          {{- include "millrace.containerSettings" . | nindent 10 }}
+          command: [millrace-controller, user, create, {{ quote $admin.username }}, --password-file=/var/lib/millrace-admin/password]
+          env:
+            {{- include "millrace.controlEnv" . | nindent 12 }}
+          resources:
+            requests: {cpu: 100m, memory: 128Mi}
+            limits: {memory: 128Mi}
+          volumeMounts:
+            {{- include "millrace.controlMounts" . | nindent 12 }}
+            {{- include "millrace.mount" "admin" | nindent 12 }}
+        {{- end }}
       volumes:
         {{- include "millrace.controlVolumes" . | nindent 8 }}
+        {{- if $createsAdmin }}{{ include "millrace.secretVolume" (list "admin" $admin.passwordSecretName) | nindent 8 }}{{ end }}
 {{- end }}

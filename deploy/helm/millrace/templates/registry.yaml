@@ -10,6 +10,9 @@
 {{- $_ := set $secrets "client" $registry.clientSecretName }}
 {{- $flags = append $flags "--command-config=/var/lib/millrace-client/client.properties" }}
 {{- else if and (eq $.Values.security "secured") (eq $internal.protocol "SASL_SSL") }}
+{{- if ne $.Values.sasl.admin.passwordSecretName (printf "%s-admin" $.Release.Name) }}
+{{- fail "an administrator's Secret of your own has no client properties: name a Secret with the key client.properties in registry.clientSecretName" }}
+{{- end }}
 {{- $_ := set $secrets "admin" $.Values.sasl.admin.passwordSecretName }}
 {{- $flags = append $flags "--command-config=/var/lib/millrace-admin/admin.properties" }}
 {{- else if ne $internal.protocol "PLAINTEXT" }}
