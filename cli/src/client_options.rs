@@ -61,6 +61,12 @@ impl BrokerOptions {
             settings,
         })
     }
+
+    /// The file of --command-config, if reading it again gives all settings.
+    pub(crate) fn regular_settings_file(&self) -> Option<PathBuf> {
+        let file = self.command_config.clone();
+        file.filter(|it| it.is_file() && self.properties.is_empty())
+    }
 }
 
 impl ClientOptions {

@@ -75,6 +75,7 @@ pub(crate) fn run(Command::Serve(options): Command, sources: &Sources) -> Result
     let cluster = Cluster {
         bootstrap: brokers.bootstrap(),
         settings: brokers.settings,
+        login_file: options.brokers.regular_settings_file(),
     };
     server::run(Options {
         listener,

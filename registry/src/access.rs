@@ -1,6 +1,6 @@
 //! Has the brokers check a user's password and ACLs, on a connection with that user's login.
 
-use crate::error::{Code, Outcome, require};
+use crate::error::{ApiError, Code, Outcome, require};
 use crate::store::Cluster;
 use anyhow::Result;
 use axum::http::HeaderValue;
@@ -12,7 +12,7 @@ use kafka_client::{Client, clock};
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
 use std::sync::mpsc::{Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
@@ -34,8 +34,14 @@ type Users = HashMap<[u8; 32], (Instant, Arc<User>)>;
 pub(crate) struct Authenticator {
     cluster: Cluster,
     users: Mutex<Users>,
+    /// By name. A user has one new login at a time, so nobody else waits for that user's queue.
+    queues: Mutex<HashMap<String, Weak<Queue>>>,
     new_logins: Semaphore,
 }
+
+/// By a hash of the name and the password: when the last refused attempt began, and its error.
+/// That stands for the requests that were waiting by then.
+type Queue = tokio::sync::Mutex<HashMap<[u8; 32], (Instant, ApiError)>>;
 
 /// Without a user, everything is allowed.
 pub(crate) struct Caller(Option<Arc<User>>);
@@ -73,6 +79,7 @@ impl Authenticator {
         Authenticator {
             cluster,
             users: Mutex::default(),
+            queues: Mutex::default(),
             new_logins: Semaphore::new(NEW_LOGINS_MAX),
         }
     }
@@ -104,8 +111,18 @@ impl Authenticator {
             }
             return checked.map(|_| Caller(Some(user)));
         }
-        let _permit = (timeout(LOGIN_WAIT_MAX, self.new_logins.acquire()).await)
-            .map_err(|_| Code::Busy.error("Too many logins are waiting."))?;
+        let busy = |_| Code::Busy.error("Too many logins are waiting.");
+        let queue = self.queue_of(name);
+        let mut refusals = timeout(LOGIN_WAIT_MAX, queue.lock()).await.map_err(busy)?;
+        if let Some((_, user)) = users().get(&key) {
+            return Ok(Caller(Some(user.clone())));
+        }
+        refusals.retain(|_, (began, _)| *began >= now);
+        if let Some((_, refusal)) = refusals.get(&key) {
+            return Err(refusal.clone());
+        }
+        let _permit = (timeout(LOGIN_WAIT_MAX, self.new_logins.acquire()).await).map_err(busy)?;
+        let began = clock::now();
         let logins = self
             .cluster
             .settings
@@ -113,13 +130,17 @@ impl Authenticator {
             .map(|settings| Cluster {
                 bootstrap: self.cluster.bootstrap.clone(),
                 settings: Arc::new(settings),
+                login_file: None,
             });
         let user = Arc::new(User {
             name: name.to_owned(),
             logins: logins.collect(),
             session: tokio::sync::Mutex::default(),
         });
-        user.permissions(&[CLUSTER]).await?;
+        if let Err(refusal) = user.permissions(&[CLUSTER]).await {
+            refusals.insert(key, (began, refusal.clone()));
+            return Err(refusal);
+        }
         let mut users = users();
         users.retain(|_, (used_at, _)| now < *used_at + 2 * SESSION_AGE_MAX);
         require!(
@@ -129,6 +150,16 @@ impl Authenticator {
         );
         users.insert(key, (now, user.clone()));
         Ok(Caller(Some(user)))
+    }
+
+    fn queue_of(&self, name: &str) -> Arc<Queue> {
+        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        queues.get(name).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let queue = Arc::<Queue>::default();
+            queues.retain(|_, it| it.strong_count() > 0);
+            queues.insert(name.to_owned(), Arc::downgrade(&queue));
+            queue
+        })
     }
 }
 

@@ -1,13 +1,18 @@
 //! Decides which records a request adds to a state. It has no I/O.
 
 use crate::error::{Code, Outcome, require};
-use crate::record::{Config, HIGHEST_ID_SUBJECT, Key, KeyType, Mode, Record, StoredVersion};
+use crate::record::{Config, Key, KeyType, Mode, Record, StoredVersion};
 use crate::schema::{Definition, SCHEMA_BYTES_MAX, Schema};
 use crate::state::{State, Version};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use kafka_client::clock;
 use serde_json::{Value, json};
+use std::time::Duration;
 
 /// A subject's versions are deleted in one transaction, and a transitive level compares them all.
 const VERSIONS_MAX: usize = 10_000;
+/// No comparison with another version begins after this. Each has limits of its own.
+const CHECK_TIME_MAX: Duration = Duration::from_secs(3);
 
 pub(crate) struct Plan {
     /// Empty if the state is already as requested.
@@ -42,7 +47,7 @@ impl Candidate {
         let parsed = state.parse(&definition);
         let invalid = |error| Code::InvalidSchema.error(format!("Invalid schema: {error:#}"));
         let schema = parsed.map_err(invalid)?;
-        if let Some(source) = schema.source_of_descriptor() {
+        if let Some(source) = schema.text_to_store() {
             source.clone_into(&mut definition.text);
             check_size(&definition)?;
         }
@@ -62,8 +67,14 @@ impl Candidate {
         }
         let live = state.versions_of(subject).rev().filter(|it| !it.is_deleted);
         let count = if level.is_transitive() { usize::MAX } else { 1 };
+        let deadline = clock::now() + CHECK_TIME_MAX;
         for version in only.map_or_else(|| live.take(count).collect(), |it| vec![it]) {
             let number = version.number;
+            if clock::now() > deadline {
+                return vec![format!(
+                    "the time has run out at version {number}; delete old versions, or choose a level that is not transitive (UNDECIDED)"
+                )];
+            }
             let old = match state.parse(state.definition_of(version)) {
                 Ok(old) => old,
                 Err(error) => {
@@ -90,7 +101,37 @@ impl Candidate {
     }
 }
 
-/// The newest version with this text, which need not parse, or else with the same normal form.
+/// The newest version with this text, which need not parse.
+pub(crate) fn find_exact(
+    state: &State,
+    subject: &str,
+    definition: &Definition,
+    with_deleted: bool,
+) -> Option<Version> {
+    let mut versions = (state.versions_of(subject)).filter(|it| with_deleted || !it.is_deleted);
+    versions.rfind(|it| state.definition_of(*it) == definition)
+}
+
+/// The response to a registration whose schema the subject has with the same text.
+pub(crate) fn repeat_exactly(
+    state: &State,
+    subject: &str,
+    request: &Registration,
+) -> Option<Value> {
+    let definition = with_inherited(state, subject, &request.definition);
+    let known = find_exact(state, subject, &definition, false).filter(|_| request.id.is_none())?;
+    Some(version_json(state, subject, known, &definition))
+}
+
+fn with_inherited(state: &State, subject: &str, definition: &Definition) -> Definition {
+    let mut definition = definition.clone();
+    if let Ok(latest) = state.version(subject, None, false) {
+        (definition.contract).inherit(&state.definition_of(latest).contract);
+    }
+    definition
+}
+
+/// As [`find_exact`], or else the newest version with the same normal form.
 pub(crate) fn find(
     state: &State,
     subject: &str,
@@ -98,7 +139,7 @@ pub(crate) fn find(
     with_deleted: bool,
 ) -> Outcome<Option<Version>> {
     let versions = || (state.versions_of(subject)).filter(|it| with_deleted || !it.is_deleted);
-    if let Some(exact) = versions().rfind(|it| state.definition_of(*it) == definition) {
+    if let Some(exact) = find_exact(state, subject, definition, with_deleted) {
         return Ok(Some(exact));
     }
     if versions().next().is_none() {
@@ -106,7 +147,12 @@ pub(crate) fn find(
     }
     let Candidate { definition, schema } = Candidate::new(state, definition)?;
     let fingerprint = schema.fingerprint();
-    Ok(versions().rfind(|it| state.is_same(it.id, &definition, fingerprint)))
+    let same = versions().rfind(|it| state.is_same(it.id, &definition, fingerprint));
+    if same.is_some() || !definition.references.is_empty() {
+        return Ok(same);
+    }
+    // A generated class has its schema with the references written out.
+    Ok(versions().rfind(|it| state.is_same_apart_from_references(it.id, &definition, fingerprint)))
 }
 
 fn check_size(definition: &Definition) -> Outcome<()> {
@@ -138,20 +184,42 @@ fn check_supported(state: &State, subject: Option<&str>) -> Outcome<()> {
     )))
 }
 
-pub(crate) fn version_json(subject: &str, version: Version, definition: &Definition) -> Value {
+/// `definition` may be another form of the id's schema, or one that is yet to be stored.
+pub(crate) fn schema_json(state: &State, id: i32, definition: &Definition) -> Value {
     let mut object = json!(definition);
+    let guid = state.guid(id).unwrap_or_else(|| definition.guid());
+    object["guid"] = guid.to_string().into();
+    object
+}
+
+pub(crate) fn version_json(
+    state: &State,
+    subject: &str,
+    version: Version,
+    definition: &Definition,
+) -> Value {
+    let mut object = schema_json(state, version.id, definition);
     object["subject"] = subject.into();
     object["version"] = version.number.into();
     object["id"] = version.id.into();
     object
 }
 
-fn version_record(subject: &str, version: Version, definition: &Definition) -> Record {
+fn version_record(
+    state: &State,
+    subject: &str,
+    version: Version,
+    definition: &Definition,
+) -> Record {
+    let computed = definition.guid();
+    let guid = state.guid(version.id).unwrap_or(computed);
+    let is_needed = guid != computed || definition.upgraded_text().is_some();
     let stored = StoredVersion {
         subject: subject.to_owned(),
         version: version.number,
         id: version.id,
         definition: definition.clone(),
+        md5: is_needed.then(|| BASE64_STANDARD.encode(guid)),
         deleted: version.is_deleted,
     };
     Record::new(Key::of_version(subject, version.number), stored)
@@ -170,10 +238,7 @@ pub(crate) fn register(state: &State, subject: &str, request: &Registration) -> 
     {
         return import(state, subject, request, id);
     }
-    let latest = state.version(subject, None, false).ok();
-    let latest = latest.map(|it| &state.definition_of(it).contract);
-    let mut inherited = request.definition.clone();
-    latest.inspect(|it| inherited.contract.inherit(it));
+    let inherited = with_inherited(state, subject, &request.definition);
     // Serializers register at every start, which must work in every mode.
     let mut known = find(state, subject, &inherited, false)?;
     if known.is_none() && inherited != request.definition {
@@ -182,7 +247,7 @@ pub(crate) fn register(state: &State, subject: &str, request: &Registration) -> 
     if let Some(known) = known.filter(|known| request.id.is_none_or(|it| it == known.id)) {
         return Ok(Plan {
             records: Vec::new(),
-            response: version_json(subject, known, state.definition_of(known)),
+            response: version_json(state, subject, known, state.definition_of(known)),
         });
     }
     let mut candidate = Candidate::new(state, &inherited)?;
@@ -224,7 +289,8 @@ pub(crate) fn register(state: &State, subject: &str, request: &Registration) -> 
         json!(state.level(Some(subject)))
     );
     let fingerprint = candidate.schema.fingerprint();
-    let is_numbered = latest.is_some_and(|it| it.version().is_some());
+    let latest = state.version(subject, None, false);
+    let is_numbered = latest.is_ok_and(|it| state.definition_of(it).contract.version().is_some());
     candidate.definition.contract.prepare(number, is_numbered);
     let definition = &candidate.definition;
     let has_contract = |it: &Definition| it.contract == definition.contract;
@@ -241,8 +307,8 @@ pub(crate) fn register(state: &State, subject: &str, request: &Registration) -> 
     // An id keeps its text.
     let definition = state.definition(version.id).map_or(definition, |it| it);
     Ok(Plan {
-        records: vec![version_record(subject, version, definition)],
-        response: version_json(subject, version, definition),
+        records: vec![version_record(state, subject, version, definition)],
+        response: version_json(state, subject, version, definition),
     })
 }
 
@@ -284,10 +350,10 @@ fn import(state: &State, subject: &str, request: &Registration, id: i32) -> Outc
     );
     let record = known
         .is_none()
-        .then(|| version_record(subject, version, definition));
+        .then(|| version_record(state, subject, version, definition));
     Ok(Plan {
         records: Vec::from_iter(record),
-        response: version_json(subject, version, definition),
+        response: version_json(state, subject, version, definition),
     })
 }
 
@@ -350,6 +416,13 @@ fn delete(state: &State, subject: &str, versions: &[Version]) -> Outcome<Vec<Rec
     let mut records = Vec::new();
     for version in versions {
         let number = version.number;
+        // After compaction, the other record would be the first.
+        if let Some((other, other_number)) = state.rival_of(version.id) {
+            return Err(Code::NotPermitted.error(format!(
+                "The id {} would then mean another schema. First erase the record of version {other_number} of {other} from the topic _schemas.",
+                version.id
+            )));
+        }
         let mut referrers = state.referrers_of(subject, number);
         if let Some(id) = referrers.find(|id| state.uses_of(*id).any(stays)) {
             let text = format!("The schema with id {id} refers to version {number} of {subject}.");
@@ -362,13 +435,12 @@ fn delete(state: &State, subject: &str, versions: &[Version]) -> Outcome<Vec<Rec
                 is_deleted: true,
                 ..*version
             };
-            version_record(subject, deleted, state.definition_of(*version))
+            version_record(state, subject, deleted, state.definition_of(*version))
         });
     }
     if is_permanent {
         // Compaction removes the only other record of the id.
-        let key = Key::of(KeyType::Noop, Some(HIGHEST_ID_SUBJECT));
-        records.push(Record::new(key, json!({"id": state.highest_id})));
+        records.push(Record::highest_id(state.highest_id));
         if state.versions_of(subject).count() == versions.len() {
             let settings = [KeyType::Config, KeyType::Mode, KeyType::DeleteSubject];
             records.extend(settings.map(|it| Record::tombstone(Key::of(it, Some(subject)))));

@@ -1,11 +1,8 @@
 //! The records of `_schemas`, as Confluent's registry and Karapace write them. Both parts are JSON.
 
-use crate::schema::{Definition, without_empty};
+use crate::schema::{Definition, is_empty};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-
-/// The subject of the `NOOP` record that keeps the highest id. Other registries skip it.
-pub(crate) const HIGHEST_ID_SUBJECT: &str = "millrace-highest-id";
 
 /// The first member of a config that changes what is registered, in a way that we do not follow.
 /// The API, the topic's reader and the import all refuse these.
@@ -18,7 +15,7 @@ pub fn unsupported_setting(config: &Map<String, Value>) -> Option<&'static str> 
         "overrideMetadata",
         "overrideRuleSet",
     ];
-    let is_set = |name: &&str| config.get(*name).and_then(without_empty).is_some();
+    let is_set = |name: &&str| config.get(*name).is_some_and(|it| !is_empty(it));
     names.into_iter().find(is_set)
 }
 
@@ -88,6 +85,12 @@ impl Record {
         Record { key, value }
     }
 
+    /// Other registries skip it.
+    pub(crate) fn highest_id(id: i32) -> Record {
+        let key = Key::of(KeyType::Noop, Some("millrace-highest-id"));
+        Record::new(key, serde_json::json!({"id": id}))
+    }
+
     pub(crate) fn tombstone(key: Key) -> Record {
         Record { key, value: None }
     }
@@ -100,6 +103,10 @@ pub(crate) struct StoredVersion {
     pub(crate) id: i32,
     #[serde(flatten)]
     pub(crate) definition: Definition,
+    /// The GUID in Base64, if another registry has computed it from another text, or if the text
+    /// looks like one that needs [`Definition::upgraded_text`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) md5: Option<String>,
     #[serde(default)]
     pub(crate) deleted: bool,
 }

@@ -3,10 +3,12 @@
 use crate::error::{Code, Outcome, require};
 use crate::record::{Config, Key, KeyType, Level, Mode, StoredVersion, unsupported_setting};
 use crate::schema::{Definition, Fingerprint, Reference, Schema};
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
 use serde::Deserialize;
 use std::sync::{Arc, OnceLock};
+use uuid::Uuid;
 
 /// A subject and the number of one of its versions.
 pub(crate) type VersionKey = (String, i32);
@@ -17,6 +19,9 @@ pub(crate) struct State {
     versions: Map<VersionKey, Version>,
     /// The versions of each id.
     uses: Set<(i32, VersionKey)>,
+    /// The versions that were skipped because their ids have other schemas.
+    rivals: Map<VersionKey, i32>,
+    guids: Set<(Uuid, i32)>,
     /// The ids that refer to each version.
     referrers: Set<(VersionKey, i32)>,
     /// This and the next are by subject, and have `None` for the global one.
@@ -30,6 +35,7 @@ pub(crate) struct State {
 
 pub(crate) struct StoredSchema {
     pub(crate) definition: Arc<Definition>,
+    guid: Uuid,
     /// Computed at its first use, so that a start parses nothing. `None` if the text is invalid.
     fingerprint: OnceLock<Option<Fingerprint>>,
 }
@@ -62,7 +68,7 @@ impl State {
         let is_in_context = subject.as_ref().is_some_and(|it| it.starts_with(":."));
         ensure!(!is_in_context, "contexts are not supported");
         match (key.keytype, value) {
-            (KeyType::Schema, Some(value)) => self.put(serde_json::from_slice(value)?),
+            (KeyType::Schema, Some(value)) => self.put(serde_json::from_slice(value)?)?,
             (KeyType::Schema, None) => self.erase(&subject.zip(key.version).context("no version")?),
             (KeyType::Config, Some(value)) => {
                 let config = Config {
@@ -115,22 +121,40 @@ impl State {
         Ok(())
     }
 
-    fn put(&mut self, stored: StoredVersion) {
+    fn put(&mut self, mut stored: StoredVersion) -> Result<()> {
         let StoredVersion { id, version, .. } = stored;
-        let key = (stored.subject, version);
-        self.erase(&key);
-        // As in other registries, the last record of an id counts.
-        if self
-            .definition(id)
-            .is_none_or(|it| **it != stored.definition)
+        let inherited = stored.md5.and_then(|it| BASE64_STANDARD.decode(it).ok());
+        let inherited = inherited.and_then(|it| Uuid::from_slice(&it).ok());
+        if inherited.is_none()
+            && let Some(text) = stored.definition.upgraded_text()
         {
-            self.forget_schema(id);
+            stored.definition.text = text;
+        }
+        let key = (stored.subject, version);
+        self.rivals.remove_mut(&key);
+        // Two leaders of Confluent's registry can give out one id. It keeps the first schema too.
+        if let Some(known) = self.definition(id) {
+            let fingerprint = |it| self.parse(it).ok().map(|it| it.fingerprint());
+            let is_same = known.text == stored.definition.text
+                || fingerprint(known).is_some_and(|it| fingerprint(&stored.definition) == Some(it));
+            if !is_same {
+                self.rivals.insert_mut(key, id);
+                bail!("its id {id} belongs to another schema");
+            }
+        }
+        if self.versions.get(&key).is_some_and(|it| it.id != id) {
+            self.erase(&key);
+        }
+        if self.definition(id).is_none() {
+            let guid = inherited.unwrap_or_else(|| stored.definition.guid());
+            self.guids.insert_mut((guid, id));
             for reference in &stored.definition.references {
                 let target = (reference.subject.clone(), reference.version);
                 self.referrers.insert_mut((target, id));
             }
             let schema = StoredSchema {
                 definition: Arc::new(stored.definition),
+                guid,
                 fingerprint: OnceLock::new(),
             };
             self.schemas.insert_mut(id, schema);
@@ -142,9 +166,15 @@ impl State {
             is_deleted: stored.deleted,
         };
         self.versions.insert_mut(key, version);
+        Ok(())
+    }
+
+    pub(crate) fn rival_of(&self, id: i32) -> Option<&VersionKey> {
+        self.rivals.iter().find(|it| *it.1 == id).map(|it| it.0)
     }
 
     fn erase(&mut self, key: &VersionKey) {
+        self.rivals.remove_mut(key);
         let Some(&Version { id, .. }) = self.versions.get(key) else {
             return;
         };
@@ -161,7 +191,20 @@ impl State {
             let target = (reference.subject.clone(), reference.version);
             self.referrers.remove_mut(&(target, id));
         }
+        if let Some(guid) = self.guid(id) {
+            self.guids.remove_mut(&(guid, id));
+        }
         self.schemas.remove_mut(&id);
+    }
+
+    pub(crate) fn guid(&self, id: i32) -> Option<Uuid> {
+        self.schemas.get(&id).map(|it| it.guid)
+    }
+
+    /// An import may have given one schema several ids. This is the lowest.
+    pub(crate) fn id_of(&self, guid: Uuid) -> Option<i32> {
+        let mut ids = self.guids.range((guid, i32::MIN)..=(guid, i32::MAX));
+        ids.next().map(|it| it.1)
     }
 
     pub(crate) fn schema_count(&self) -> usize {
@@ -271,15 +314,27 @@ impl State {
         definition: &Definition,
         fingerprint: Fingerprint,
     ) -> bool {
+        let has_references = |own: &Arc<Definition>| {
+            own.references.len() == definition.references.len()
+                && (own.references.iter()).all(|it| definition.references.contains(it))
+        };
+        self.definition(id).is_some_and(has_references)
+            && self.is_same_apart_from_references(id, definition, fingerprint)
+    }
+
+    pub(crate) fn is_same_apart_from_references(
+        &self,
+        id: i32,
+        definition: &Definition,
+        fingerprint: Fingerprint,
+    ) -> bool {
         let Some(stored) = self.schemas.get(&id) else {
             return false;
         };
         let own = &stored.definition;
         let compute = || self.parse(own).ok().map(|it| it.fingerprint());
         own.schema_type == definition.schema_type
-            && own.contract.matches(&definition.contract)
-            && own.references.len() == definition.references.len()
-            && (own.references.iter()).all(|it| definition.references.contains(it))
             && *stored.fingerprint.get_or_init(compute) == Some(fingerprint)
+            && own.contract.matches(&definition.contract)
     }
 }

@@ -1,7 +1,10 @@
 """The registry's REST API: Confluent's responses and error codes, and the limits of a schema."""
 
+import contextlib
+import hashlib
 import json
 import socket
+import uuid
 
 import pytest
 
@@ -18,6 +21,10 @@ def api(cluster):
         yield instance
 
 
+def guid_of(*parts):
+    return str(uuid.UUID(bytes=hashlib.md5("".join(parts).encode()).digest()))
+
+
 def test_a_schema_has_one_id_in_every_spelling_and_subject(api, topic):
     schema = record("Spelled") | {"namespace": "shop"}
     schema_id = api.register(topic, schema)
@@ -25,12 +32,13 @@ def test_a_schema_has_one_id_in_every_spelling_and_subject(api, topic):
     assert api.register(topic, json.dumps(respelled, indent=2)) == api.register(f"{topic}-other", respelled) == schema_id
     assert api.register(topic, schema | {"doc": "Another text is another schema."}) > schema_id
 
-    assert api.get(f"/schemas/ids/{schema_id}") == {"schema": json.dumps(schema)}
+    stored = {"schema": json.dumps(schema), "guid": guid_of(json.dumps(schema))}
+    assert api.get(f"/schemas/ids/{schema_id}") == api.get(f"/schemas/guids/{stored['guid']}") == stored
     assert api.get(f"/subjects/{topic}/versions") == [1, 2]
     assert api.get(f"/subjects/{topic}/versions/1/schema") == schema
     assert api.get(f"/schemas/ids/{schema_id}/versions") == [{"subject": name, "version": 1} for name in (topic, f"{topic}-other")]
     found = api.call("POST", f"/subjects/{topic}?normalize=true", definition(respelled))
-    assert found == {"subject": topic, "version": 1, "id": schema_id, "schema": json.dumps(schema)}
+    assert found == {"subject": topic, "version": 1, "id": schema_id} | stored
     assert api.get(f"/subjects?subjectPrefix={topic}") == [topic, f"{topic}-other"]
 
 
@@ -41,6 +49,8 @@ def test_a_schema_has_one_id_in_every_spelling_and_subject(api, topic):
         ("GET", "/subjects/known/versions/9", None, 40402),
         ("GET", "/subjects/known/versions/0", None, 42202),
         ("GET", "/schemas/ids/999999", None, 40403),
+        ("GET", f"/schemas/guids/{uuid.UUID(int=1)}", None, 40403),
+        ("GET", "/schemas/ids/1?subject=:.other:known", None, 42208),
         ("GET", "/config/known", None, 40408),
         ("GET", "/mode/known", None, 40409),
         ("POST", "/subjects/known", definition('"int"'), 40403),
@@ -128,9 +138,20 @@ def test_a_version_stays_while_another_refers_to_it(api, topic):
     references = [{"name": "Item", "subject": topic, "version": 1}]
     cart = api.register(f"{topic}-cart", record("Cart", {"name": "item", "type": "Item"}), references=references)
     assert api.get(f"/subjects/{topic}/versions/1/referencedby") == [cart]
+    stored = api.get(f"/schemas/ids/{cart}")
+    assert stored["guid"] == guid_of(stored["schema"], "Item", topic, "\0\0\0\1")
     assert api.refusal("DELETE", f"/subjects/{topic}/versions/1").code == 42206
     api.call("DELETE", f"/subjects/{topic}-cart")
     assert api.call("DELETE", f"/subjects/{topic}/versions/1") == 1
+
+
+def test_a_generated_class_finds_the_version_that_has_references(api, topic):
+    api.register(f"{topic}-item", record("Item"))
+    references = [{"name": "Item", "subject": f"{topic}-item", "version": 1}]
+    cart = api.register(topic, record("Cart", {"name": "item", "type": "Item"}), references=references)
+    written_out = record("Cart", {"name": "item", "type": record("Item")})
+    assert api.call("POST", f"/subjects/{topic}", definition(written_out))["id"] == api.register(topic, written_out) == cart
+    assert api.register(f"{topic}-other", written_out) != cart
 
 
 def test_a_cycle_of_references_is_refused(api, topic):
@@ -177,9 +198,35 @@ def test_a_comparison_that_would_take_exponential_time_is_refused(api, topic):
     assert api.refusal("POST", f"/subjects/{topic}/versions", definition(chain(["string", "null"]), "JSON")).status == 409
 
 
+def test_bounds_at_the_end_of_64_bits_are_compared(api, topic):
+    def is_compatible(maximum):
+        schema = {"type": "integer", "maximum": maximum, "description": "A counter."}
+        return api.call("POST", f"/compatibility/subjects/{topic}/versions", definition(schema, "JSON"))["is_compatible"]
+
+    api.register(topic, {"type": "integer", "maximum": 2**64 - 2}, "JSON")
+    assert [is_compatible(2**64 - less) for less in (1, 2, 3)] == [True, True, False]
+    api.register(f"{topic}-odd", {"type": "integer", "enum": [2**53 + 1]}, "JSON")
+    assert api.refusal("POST", f"/subjects/{topic}-odd/versions", definition({"type": "integer", "multipleOf": 2}, "JSON")).status == 409
+
+
+def test_clients_that_do_not_read_their_listings_are_limited_and_delay_no_lookup(cluster, api, topic, tmp_path):
+    # Together they are larger than a socket's buffers.
+    ids = [api.register(f"{topic}-{number}", record() | {"doc": "x" * 900_000}) for number in range(12)]
+    with serving(cluster.bootstrap, tmp_path / "log") as other, contextlib.ExitStack() as stack:
+        statuses = []
+        for _ in range(9):
+            reader = stack.enter_context(socket.create_connection(other.address.split(":")))
+            reader.sendall(b"GET /schemas HTTP/1.1\r\nHost: registry\r\n\r\n")
+            statuses.append(int(reader.recv(12, socket.MSG_WAITALL).split()[1]))
+        assert statuses == [200] * 8 + [503]
+        assert other.get(f"/schemas/ids/{ids[0]}")
+    for permanent in ("false", "true"):
+        [api.call("DELETE", f"/subjects/{topic}-{number}?permanent={permanent}") for number in range(12)]
+
+
 def test_an_imported_schema_that_does_not_parse_keeps_its_id(api, topic):
     api.call("PUT", f"/mode/{topic}", {"mode": "IMPORT"})
-    text = '/* Java allows comments. */ "int"'
+    text = '"OnlyTheOtherRegistryKnowsThis"'
     api.register(topic, text, id=400_000)
     api.call("DELETE", f"/mode/{topic}")
     assert api.register(topic, text) == api.call("POST", f"/subjects/{topic}", definition(text))["id"] == 400_000

@@ -1,16 +1,18 @@
 """Unmodified clients and the `millrace` command with the registry, and the brokers' validation of ids."""
 
+import hashlib
 import io
 import json
 import random
 import struct
 import subprocess
 import sys
+import uuid
 
 import fastavro
 import pytest
 from confluent_kafka import KafkaError, Producer
-from confluent_kafka.schema_registry import Schema, SchemaReference, SchemaRegistryClient, SchemaRegistryError
+from confluent_kafka.schema_registry import Schema, SchemaReference, SchemaRegistryClient, SchemaRegistryError, header_schema_id_serializer
 from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
 from confluent_kafka.schema_registry.json_schema import JSONDeserializer, JSONSerializer
 from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, ProtobufSerializer
@@ -99,6 +101,19 @@ def test_confluent_kafka_and_the_command_read_each_other(cluster, api, flags, to
     assert decode(Confluent().fetch(cluster.bootstrap, topic, 3)[2].value, context) == second[1](**CARTS[1])
 
 
+def test_a_record_with_a_guid_in_its_header_is_decoded(cluster, api, flags, topic):
+    create_topic(cluster.bootstrap, topic)
+    client, context = SchemaRegistryClient({"url": api.url}), SerializationContext(topic, "value", [])
+    encode = AvroSerializer(client, json.dumps(record("Headed")), conf={"schema.id.serializer": header_schema_id_serializer})
+    value = encode({"id": 2**41}, context)
+    assert value == b"\x80" * 6 + b"\x01"
+    producer = Producer({"bootstrap.servers": cluster.bootstrap})
+    producer.produce(topic, value, headers=context.headers)
+    assert producer.flush(60) == 0
+    assert AvroDeserializer(SchemaRegistryClient({"url": api.url}))(value, context) == {"id": 2**41}
+    assert millrace_command.output("topic", "consume", topic, "--decode", "-n", 1, *flags) == b'{"id":%d}\n' % 2**41
+
+
 @pytest.mark.parametrize(("tool", "program"), [("go", clients.go_program), ("npm", clients.javascript_program)])
 def test_other_languages(api, tool, program):
     if missing := prerequisites.missing(tool):
@@ -115,8 +130,9 @@ def test_the_schema_command(flags, topic, tmp_path):
     (first := tmp_path / "first.avsc").write_text(text, encoding="utf-16", newline="\r\n")
     (second := tmp_path / "second.avsc").write_text(json.dumps(record("Saved", {"name": "note", "type": "string"})))
     created = run("create", topic, first)
-    assert run("get", topic) == created | {"schema": text}
-    assert run("get", "--id", created["id"]) == {"schema": text}
+    stored = {"schema": text, "guid": str(uuid.UUID(hashlib.md5(text.encode()).hexdigest()))}
+    assert run("get", topic) == created | stored
+    assert run("get", "--id", created["id"]) == stored
     assert created | {"type": "AVRO"} in run("list")
 
     checked = millrace_command.run("schema", "check", topic, second, *flags)

@@ -70,13 +70,19 @@ def test_no_id_is_lost_or_reused_through_kills(tmp_path):
             assert names.items() <= stored.items()
 
 
+def without_guid(members):
+    return {name: value for name, value in members.items() if name != "guid"}
+
+
 def test_a_topic_that_karapace_wrote_opens_with_the_same_ids(tmp_path):
     with running_cluster(controllers=1) as cluster:
         create_topic(cluster.bootstrap, "_schemas", cleanup_policy="compact")
         records = [Record(value and value.encode(), key.encode()) for key, value in KARAPACE["records"]]
         Confluent().produce(cluster.bootstrap, "_schemas", records)
         with serving(cluster.bootstrap, tmp_path / "log") as api:
-            assert {path: api.get(path) for path in KARAPACE["responses"]} == KARAPACE["responses"]
+            # Karapace has no GUIDs.
+            responses = {path: json.loads(api.exchange("GET", path)[1], object_hook=without_guid) for path in KARAPACE["responses"]}
+            assert responses == KARAPACE["responses"]
             for subject, body, schema_id in KARAPACE["registrations"]:
                 assert api.call("POST", f"/subjects/{subject}/versions", body)["id"] == schema_id
             assert api.register("new", record("New")) == KARAPACE["highest_id"] + 1
@@ -145,8 +151,27 @@ def test_a_deleted_topic_is_not_replaced_and_can_be_undeleted(tmp_path):
         millrace_command.output("topic", "delete", *flags)
         wait_until(lambda: b"millrace_registry_topic_readable 0" in api.exchange("GET", "/metrics")[1], "the registry to notice")
         assert api.get(f"/schemas/ids/{first}")
+        api.restart()
+        wait_until(api.is_ready, "the registry")
+        assert "undelete or purge it" in api.refusal("POST", "/subjects/B/versions", definition(record("B"))).message
         millrace_command.output("topic", "undelete", *flags)
         assert api.register("B", record("B")) == first + 1
+
+
+def test_the_ids_of_dropped_records_are_not_given_out(tmp_path):
+    with running_cluster(controllers=1) as cluster, serving(cluster.bootstrap, tmp_path / "log") as api:
+        flags = ["_schemas", "--bootstrap", cluster.bootstrap]
+        api.register("A", record("A"))
+        millrace_command.output("topic", "alter", "--set", "deletion.protection=false", *flags)
+        millrace_command.output("topic", "delete", *flags)
+        create_topic(cluster.bootstrap, "_schemas", cleanup_policy="compact")
+        dropped = [api.register(name, record(name)) for name in "BCD"]
+        millrace_command.output("topic", "undelete", "--replace", "--yes", *flags)
+        for name in "EF":
+            api.restart()
+            wait_until(api.is_ready, "the registry")
+            assert api.register(name, record(name)) > max(dropped)
+        assert api.get("/subjects") == ["A", "E", "F"]
 
 
 def test_added_partitions_are_ignored_while_they_are_empty(tmp_path):
@@ -171,6 +196,14 @@ def test_a_registry_needs_only_the_permissions_of_the_manual_and_exposes_no_pass
     with serving(cluster["bootstrap"], tmp_path / "log", "--command-config", properties) as instance:
         admin = Api(instance.url, "admin:" + Path(security["password_file"]).read_text().strip())
         assert admin.register("orders-value", record()) == 1
+
+        # It reads its file again when a broker refuses the old password.
+        (password := tmp_path / "password").write_text("the second password")
+        millrace_command.output("user", "create", "registry", "--password-file", password, *profile)
+        properties.write_text(properties.read_text().replace(Path(security["password_file"]).read_text().strip(), password.read_text()))
+        for action in ("kill", "start"):
+            millrace_command.output("dev", action, "broker", 1, "--data", cluster["data"])
+        wait_until(lambda: admin.exchange("GET", "/subjects")[0] == 200, "the registry to log in again")
     assert "add --cert" in millrace_command.error("registry", "serve", "--command-config", properties, "--listen", "0.0.0.0:0")
 
 

@@ -88,6 +88,7 @@ pub(super) struct Version {
     pub(super) subject: String,
     pub(super) version: i32,
     pub(super) id: i32,
+    pub(super) guid: Option<String>,
     #[serde(flatten)]
     pub(super) definition: Definition,
 }

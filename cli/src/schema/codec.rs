@@ -3,15 +3,19 @@
 use super::client::{Registry, Version, if_found};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use registry::schema::Schema;
+use serde::Deserialize;
 use std::collections::HashMap;
+use uuid::Uuid;
 use wire::schema_id;
 
 const CACHED_SCHEMAS_MAX: usize = 1_000;
+const GUID_MAGIC: u8 = 1;
 
 pub(crate) struct Decoder {
     registry: Registry,
     /// Also remembers why an id has no usable schema.
     schemas: HashMap<i32, Result<Schema, String>>,
+    ids: HashMap<Uuid, Option<i32>>,
 }
 
 pub(crate) enum Decoded {
@@ -29,12 +33,56 @@ impl Decoder {
         Decoder {
             registry,
             schemas: HashMap::new(),
+            ids: HashMap::new(),
         }
     }
 
-    /// Fails only if the registry cannot tell whether it has the schema.
-    pub(crate) fn decode(&mut self, bytes: Option<&[u8]>) -> Result<Decoded> {
-        let bytes = bytes.unwrap_or_default();
+    /// Fails only if the registry cannot tell whether it has the schema. `header` is that in which
+    /// a serializer may have put the schema's GUID or id, and any message indexes.
+    pub(crate) fn decode(
+        &mut self,
+        bytes: Option<&[u8]>,
+        header: Option<&[u8]>,
+    ) -> Result<Decoded> {
+        let Some(bytes) = bytes else {
+            return Ok(Decoded::WithoutSchema);
+        };
+        let Some(header) = header else {
+            return self.decode_with_prefix(bytes);
+        };
+        let Some(([GUID_MAGIC, guid @ ..], indexes)) = header.split_first_chunk::<17>() else {
+            return self.decode_with_prefix(&[header, bytes].concat());
+        };
+        let guid = Uuid::from_bytes(*guid);
+        match self.id_of(guid)? {
+            Some(id) => self.decode_with_prefix(&[&schema_id::prefix(id), indexes, bytes].concat()),
+            None => Ok(Decoded::Invalid(anyhow!(
+                "{} does not have the schema {guid}",
+                self.registry
+            ))),
+        }
+    }
+
+    fn id_of(&mut self, guid: Uuid) -> Result<Option<i32>> {
+        #[derive(Deserialize)]
+        struct Found {
+            context: String,
+            id: i32,
+        }
+        if let Some(id) = self.ids.get(&guid) {
+            return Ok(*id);
+        }
+        let path = ["schemas", "guids", &guid.to_string(), "ids"];
+        let found = if_found(self.registry.get::<Vec<Found>>(&path, ""));
+        let found = found.with_context(|| format!("cannot get schema {guid}"))?;
+        let id = found.into_iter().flatten().find(|it| it.context == ".");
+        if self.ids.len() >= CACHED_SCHEMAS_MAX {
+            self.ids.clear();
+        }
+        Ok(*self.ids.entry(guid).or_insert(id.map(|it| it.id)))
+    }
+
+    fn decode_with_prefix(&mut self, bytes: &[u8]) -> Result<Decoded> {
         let Some(id) = schema_id::read(bytes).filter(|it| *it > 0) else {
             return Ok(Decoded::WithoutSchema);
         };

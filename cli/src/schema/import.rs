@@ -88,7 +88,12 @@ fn read(source: &Registry) -> Result<Contents> {
         // Karapace also lists a subject that has only a config.
         let all: Option<Vec<i32>> = if_found(source.get(&path, "deleted=true"))?;
         for number in all.unwrap_or_default() {
-            let found: Version = source.version(subject, Some(number))?;
+            let mut found: Version = source.version(subject, Some(number))?;
+            if found.guid.is_none()
+                && let Some(text) = found.definition.upgraded_text()
+            {
+                found.definition.text = text;
+            }
             let key = (subject.clone(), number);
             if !live.contains(&number) {
                 contents.deleted.insert(key.clone());

@@ -12,13 +12,15 @@ pub use family::{Family, escape_label};
 pub use protection::{Protection, TlsSource, TokenCheck};
 pub use scrape::{OffsetSource, Scrape, partition_metrics, set_partition_metrics};
 
-use axum::Router;
-use axum::extract::connect_info::Connected;
-use axum::extract::{ConnectInfo, Request, State};
+use axum::extract::{Request, State};
 use axum::http::{HeaderValue, header};
 use axum::middleware::{self, Next};
 use axum::response::Response;
-use axum::serve::IncomingStream;
+use axum::{Extension, Router};
+use hyper::server::conn::http1;
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
 use slots::{Activity, Slot, Slots};
 use std::future::poll_fn;
 use std::io;
@@ -27,7 +29,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep, sleep};
 
 /// A connection must say something within this.
@@ -36,6 +37,9 @@ const FIRST_BYTE_TIME_MAX: Duration = Duration::from_secs(2);
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(60);
 /// After a failed accept, which is mostly a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// It also bounds what a connection buffers. Longer headers get the status 431.
+const HEADER_BYTES_MAX: usize = 16 << 10;
 
 /// The first byte of a TLS connection (RFC 8446, 5.1).
 const TLS_HANDSHAKE: u8 = 22;
@@ -62,19 +66,15 @@ async fn serve_for(
     connections: usize,
     pages: Router,
 ) -> io::Result<()> {
-    let (sender, receiver) = mpsc::channel(1);
     let pages = pages.layer(middleware::from_fn_with_state(audience, track));
-    let service = pages.into_make_service_with_connect_info::<Scraper>();
-    tokio::select! {
-        served = axum::serve(Negotiated(receiver), service) => served,
-        () = accept(audience, listener, Slots::new(connections), sender) => Ok(()),
-    }
+    accept(audience, listener, Slots::new(connections), pages).await;
+    Ok(())
 }
 
 /// Protects a connection from eviction while its request is handled.
 async fn track(
     State(audience): State<Audience>,
-    ConnectInfo(scraper): ConnectInfo<Scraper>,
+    Extension(scraper): Extension<Scraper>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -108,41 +108,8 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 type Connection = (Box<dyn Stream>, Scraper);
 
-impl std::fmt::Debug for Scraper {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("a scraper")
-    }
-}
-
-impl Connected<IncomingStream<'_, Negotiated>> for Scraper {
-    fn connect_info(stream: IncomingStream<'_, Negotiated>) -> Self {
-        stream.remote_addr().clone()
-    }
-}
-
-/// The connections that have chosen between TLS and plaintext.
-struct Negotiated(mpsc::Receiver<Connection>);
-
-impl axum::serve::Listener for Negotiated {
-    type Io = Box<dyn Stream>;
-    type Addr = Scraper;
-
-    async fn accept(&mut self) -> Connection {
-        (self.0.recv().await).expect("the sender should live as long as the server")
-    }
-
-    fn local_addr(&self) -> io::Result<Scraper> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-}
-
 /// Takes as many connections at a time as there are slots; more wait in the kernel's queue.
-async fn accept(
-    audience: Audience,
-    listener: TcpListener,
-    mut slots: Slots,
-    negotiated: mpsc::Sender<Connection>,
-) {
+async fn accept(audience: Audience, listener: TcpListener, mut slots: Slots, pages: Router) {
     loop {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
@@ -162,13 +129,26 @@ async fn accept(
             silent: true,
             slot,
         };
-        let negotiated = negotiated.clone();
+        let pages = pages.clone();
         tokio::spawn(async move {
             match negotiate(held).await {
-                Ok(connection) => drop(negotiated.send(connection).await),
+                Ok(connection) => serve_connection(connection, pages).await,
                 Err(error) => tracing::debug!(%error, "a TLS handshake on the metrics port failed"),
             }
         });
+    }
+}
+
+async fn serve_connection((stream, scraper): Connection, pages: Router) {
+    let pages = TowerToHyperService::new(pages);
+    let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
+        request.extensions_mut().insert(scraper.clone());
+        pages.call(request)
+    });
+    let mut http = http1::Builder::new();
+    http.max_buf_size(HEADER_BYTES_MAX);
+    if let Err(error) = http.serve_connection(TokioIo::new(stream), service).await {
+        tracing::debug!(%error, "an HTTP connection has failed");
     }
 }
 
@@ -307,6 +287,10 @@ mod tests {
             let request = ["GET / HTTP/1.1\r\n", "Connection: close\r\n\r\n"];
             let alone = answer(ask(address, &request).await).await;
             assert!(alone.ends_with("here it is"), "{alone}");
+            let cookie = format!("Cookie: {}", "a".repeat(HEADER_BYTES_MAX));
+            let long = [request[0], &cookie[..HEADER_BYTES_MAX - request[0].len()]];
+            let refused = answer(ask(address, &long).await).await;
+            assert!(refused.starts_with("HTTP/1.1 431"), "{refused}");
             let mut silent = Vec::new();
             for _ in 0..CONNECTIONS {
                 silent.push(ask(address, &[]).await);

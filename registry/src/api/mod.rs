@@ -1,20 +1,21 @@
 //! Confluent's REST API: authenticates a request, bounds its cost, and writes its response.
 
 mod request;
+mod response;
 mod routes;
 
 use self::request::Query;
-use self::routes::{Call, Reply};
+use self::response::{Reply, Responses};
+use self::routes::Call;
 use crate::access::{Authenticator, Caller};
-use crate::error::{ApiError, Code, Outcome, require};
+use crate::error::{Code, Outcome, require};
 use crate::state::State;
 use crate::store::{Snapshot, Store};
 use axum::body::{HttpBody, to_bytes};
 use axum::extract::{self, Request};
-use axum::http::{HeaderMap, HeaderValue, header};
+use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
 use prometheus::IntCounterVec;
-use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -35,6 +36,7 @@ pub(crate) struct Registry {
     authenticator: Authenticator,
     large_bodies: Semaphore,
     computations: Arc<Semaphore>,
+    unsent: Responses,
     responses: IntCounterVec,
 }
 
@@ -51,6 +53,7 @@ impl Registry {
             authenticator,
             large_bodies: Semaphore::new(LARGE_BODIES_MAX),
             computations: Arc::new(Semaphore::new(threads)),
+            unsent: Responses::new(),
             responses,
         }
     }
@@ -121,37 +124,12 @@ pub(crate) async fn handle(
     extract::State(registry): extract::State<Arc<Registry>>,
     request: Request,
 ) -> Response {
-    let response = match registry.serve(request).await {
-        Ok(Reply::Json(value)) => respond(value.to_string()),
-        Ok(Reply::Text(text)) => respond(text),
-        Err(error) => error.into_response(),
-    };
+    let reply = registry.serve(request).await;
+    let response = reply.and_then(|it| registry.unsent.write(it));
+    let response = response.into_response();
     (registry
         .responses
         .with_label_values(&[response.status().as_str()]))
     .inc();
     response
-}
-
-fn respond(body: String) -> Response {
-    let headers = [
-        (header::CONTENT_TYPE, CONTENT_TYPE),
-        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-    ];
-    (headers, body).into_response()
-}
-
-impl IntoResponse for ApiError {
-    fn into_response(self) -> Response {
-        let mut response =
-            respond(json!({"error_code": self.code as u16, "message": self.message}).to_string());
-        *response.status_mut() = self.code.status();
-        if self.code == Code::Unauthenticated {
-            let challenge = HeaderValue::from_static(CHALLENGE);
-            response
-                .headers_mut()
-                .insert(header::WWW_AUTHENTICATE, challenge);
-        }
-        response
-    }
 }

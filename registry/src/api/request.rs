@@ -8,6 +8,7 @@ use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use std::iter::{Skip, Take};
 
 const SUBJECT_BYTES_MAX: usize = 512;
 
@@ -81,11 +82,28 @@ impl Query {
         prefix.trim_start_matches(":*:").trim_start_matches(":.:")
     }
 
-    /// A negative limit is none.
     pub(super) fn page<T: Into<Value>>(&self, items: impl IntoIterator<Item = T>) -> Value {
+        self.select(items.into_iter()).collect()
+    }
+
+    /// A negative limit is none.
+    pub(super) fn select<I: Iterator>(&self, items: I) -> Take<Skip<I>> {
         let number = |name| self.get(name)?.parse::<usize>().ok();
-        let items = items.into_iter().skip(number("offset").unwrap_or(0));
-        items.take(number("limit").unwrap_or(usize::MAX)).collect()
+        let items = items.skip(number("offset").unwrap_or(0));
+        items.take(number("limit").unwrap_or(usize::MAX))
+    }
+
+    /// Each context has ids of its own, so the default one must not answer for another.
+    pub(super) fn check_context(&self) -> Outcome<()> {
+        let names = ["subject", "subjectPrefix"].map(|it| self.get(it).unwrap_or_default());
+        require!(
+            names
+                .iter()
+                .all(|it| !it.starts_with(":.") || it.starts_with(":.:")),
+            InvalidSubject,
+            "Contexts are not supported."
+        );
+        Ok(())
     }
 }
 

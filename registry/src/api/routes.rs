@@ -2,6 +2,7 @@
 
 use super::Registry;
 use super::request::{self, Query};
+use super::response::Reply;
 use crate::access::Caller;
 use crate::changes::{self, Candidate, Plan, Registration, version_json};
 use crate::error::{Code, Outcome, require};
@@ -14,12 +15,6 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub(super) enum Reply {
-    Json(Value),
-    /// The text of a schema.
-    Text(String),
-}
-
 pub(super) struct Call<'a> {
     pub(super) registry: &'a Registry,
     pub(super) caller: Caller,
@@ -29,10 +24,14 @@ pub(super) struct Call<'a> {
 
 impl Call<'_> {
     pub(super) async fn route(&self, method: &str, path: &[&str]) -> Outcome<Reply> {
+        self.query.check_context()?;
         let json = match (method, path) {
             ("GET" | "POST", []) => json!({}),
             ("GET", ["schemas", "types"]) => json!(["AVRO", "JSON", "PROTOBUF"]),
-            ("GET", ["schemas"]) => self.list_schemas().await?,
+            ("GET", ["schemas"]) => return self.list_schemas().await,
+            ("GET", ["schemas", "guids", guid, rest @ ..]) => {
+                return self.by_guid(guid, rest).await;
+            }
             ("GET", ["schemas", "ids", id, rest @ ..]) => return self.by_id(id, rest).await,
             ("GET", ["subjects"]) => self.list_subjects().await?,
             ("GET", ["subjects", subject, "versions", rest @ ..]) => {
@@ -93,8 +92,9 @@ impl Call<'_> {
             .page(self.caller.visible(subjects, |it| it).await?))
     }
 
-    async fn list_schemas(&self) -> Outcome<Value> {
+    async fn list_schemas(&self) -> Outcome<Reply> {
         let snapshot = self.registry.store.current().await?;
+        let listing = self.registry.unsent.begin_listing()?;
         let state = &snapshot.state;
         let versions = state.versions_with_prefix(self.query.subject_prefix());
         let mut versions = Vec::from_iter(versions.filter(|it| self.query.shows(it.1.is_deleted)));
@@ -102,9 +102,30 @@ impl Call<'_> {
             versions = Vec::from_iter(BTreeMap::from_iter(versions));
         }
         let versions = self.caller.visible(versions, |it| it.0).await?.into_iter();
-        let objects =
-            versions.map(|(subject, it)| version_json(subject, it, state.definition_of(it)));
-        Ok(self.query.page(objects))
+        let selected = self.query.select(versions);
+        let selected = Vec::from_iter(selected.map(|(subject, it)| (subject.to_owned(), it)));
+        let objects = selected.into_iter().map(move |(subject, it)| {
+            let state = &snapshot.state;
+            version_json(state, &subject, it, state.definition_of(it))
+        });
+        Ok(Reply::Listing(listing, Box::new(objects)))
+    }
+
+    async fn by_guid(&self, guid: &str, rest: &[&str]) -> Outcome<Reply> {
+        let missing = || Code::SchemaNotFound.error(format!("Schema {guid} not found."));
+        let guid = guid.parse().map_err(|_| missing())?;
+        let mut snapshot = self.registry.store.shared.snapshot();
+        if snapshot.state.id_of(guid).is_none() {
+            snapshot = self.registry.store.current().await?;
+        }
+        let id = snapshot.state.id_of(guid).ok_or_else(missing)?;
+        // It checks the permissions.
+        let schema = self.by_id_in(snapshot, id, &[]).await?;
+        match rest {
+            [] => Ok(schema),
+            ["ids"] => Ok(Reply::Json(json!([{"context": ".", "id": id}]))),
+            _ => Err(not_found()),
+        }
     }
 
     async fn by_id(&self, id: &str, rest: &[&str]) -> Outcome<Reply> {
@@ -134,7 +155,10 @@ impl Call<'_> {
         let version = uses[0].1;
         uses.retain(|it| self.query.shows(it.1.is_deleted));
         Ok(Reply::Json(match rest {
-            [] => json!(self.formatted(&snapshot, version).await?),
+            [] => {
+                let definition = self.formatted(&snapshot, version).await?;
+                changes::schema_json(&snapshot.state, id, &definition)
+            }
             ["schema"] => return Ok(Reply::Text(self.formatted(&snapshot, version).await?.text)),
             ["subjects"] => {
                 uses.dedup_by_key(|it| it.0);
@@ -163,7 +187,12 @@ impl Call<'_> {
                     .filter(|it| self.query.shows(it.is_deleted));
                 self.query.page(shown.map(|it| it.number))
             }
-            [_] => version_json(subject, version, &self.formatted(&snapshot, version).await?),
+            [_] => version_json(
+                state,
+                subject,
+                version,
+                &self.formatted(&snapshot, version).await?,
+            ),
             [_, "schema"] => {
                 return Ok(Reply::Text(self.formatted(&snapshot, version).await?.text));
             }
@@ -220,14 +249,20 @@ impl Call<'_> {
         let snapshot = self.registry.store.current().await?;
         let with_deleted = self.query.has("deleted");
         let descriptor = definition.as_descriptor();
+        // This needs no parsing, so it does not wait behind other clients' checks.
+        let exact = changes::find_exact(&snapshot.state, subject, &definition, with_deleted);
         let name = subject.to_owned();
         let finding = move |state: &State| {
             state.version(&name, None, with_deleted)?;
             let found = changes::find(state, &name, &definition, with_deleted)?;
             found.ok_or_else(|| Code::SchemaNotFound.error("Schema not found."))
         };
-        let version = self.registry.compute(&snapshot, finding).await?;
-        let response = version_json(subject, version, &self.formatted(&snapshot, version).await?);
+        let version = match exact {
+            Some(version) => version,
+            None => self.registry.compute(&snapshot, finding).await?,
+        };
+        let formatted = self.formatted(&snapshot, version).await?;
+        let response = version_json(&snapshot.state, subject, version, &formatted);
         Ok(with_descriptor(response, descriptor))
     }
 
@@ -262,10 +297,15 @@ impl Call<'_> {
         if registration.id.is_some() {
             self.caller.require(Operation::AlterConfigs, None).await?;
         }
+        let snapshot = self.registry.store.current().await?;
+        if let Some(response) = changes::repeat_exactly(&snapshot.state, subject, &registration) {
+            return Ok(response);
+        }
         let name = subject.to_owned();
         let descriptor = registration.definition.as_descriptor();
         let registering = move |state: &State| changes::register(state, &name, &registration);
-        let response = self.change("register", Some(subject), registering).await?;
+        let changing = self.change_from(snapshot, "register", Some(subject), registering);
+        let response = changing.await?;
         Ok(with_descriptor(response, descriptor))
     }
 
@@ -328,15 +368,25 @@ impl Call<'_> {
         self.change("set mode", subject, setting).await
     }
 
-    /// A request that is refused, or changes nothing, fences no other instance.
     async fn change(
         &self,
         action: &str,
         subject: Option<&str>,
         decide: impl Fn(&State) -> Outcome<Plan> + Send + Sync + 'static,
     ) -> Outcome<Value> {
+        let snapshot = self.registry.store.current().await?;
+        self.change_from(snapshot, action, subject, decide).await
+    }
+
+    /// A request that is refused, or changes nothing, fences no other instance.
+    async fn change_from(
+        &self,
+        snapshot: Arc<Snapshot>,
+        action: &str,
+        subject: Option<&str>,
+        decide: impl Fn(&State) -> Outcome<Plan> + Send + Sync + 'static,
+    ) -> Outcome<Value> {
         let store = &self.registry.store;
-        let snapshot = store.current().await?;
         let decide = Arc::new(decide);
         let first = decide.clone();
         let plan = self

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::schema::SchemaType;
+use crate::schema::tests::EVENT;
 use std::collections::BTreeMap;
 
 /// A state, and the topic that is left of its records after compaction.
@@ -101,6 +102,57 @@ fn the_id_of_an_unreadable_record_is_not_given_out() {
 }
 
 #[test]
+fn an_id_keeps_its_first_schema() {
+    let mut registry = Registry::default();
+    registry.register("a", r#""int""#);
+    let mut put = |subject: &str, text: &str| {
+        let value = json!({"subject": subject, "version": 1, "id": 1, "schema": text}).to_string();
+        let key = Key::of_version(subject, 1).to_bytes();
+        registry.state.apply(&key, Some(value.as_bytes()))
+    };
+    assert!(put("b", r#"{"type": "int"}"#).is_ok());
+    assert!(put("c", r#""string""#).is_err());
+    assert_eq!(registry.state.definition(1).unwrap().text, r#""int""#);
+
+    assert!(delete_subject(&registry.state, "a", false).is_err());
+    let rival = Key::of_version("c", 1).to_bytes();
+    registry.state.apply(&rival, None).unwrap();
+    assert!(delete_subject(&registry.state, "a", false).is_ok());
+}
+
+#[test]
+fn only_a_protobuf_text_of_an_earlier_release_is_converted() {
+    let mut registry = Registry::default();
+    let mut body = json!({"schema": EVENT, "schemaType": "PROTOBUF"});
+    registry.register_body("new", body.clone()).unwrap();
+    body["subject"] = "old".into();
+    body["version"] = 1.into();
+    body["id"] = 2.into();
+    let key = Key::of_version("old", 1).to_bytes();
+    registry.compacted.insert(key, body.to_string().into());
+    registry.restart();
+    let text = |id| &registry.state.definition(id).unwrap().text;
+    assert_eq!(text(1), EVENT);
+    assert!(text(2).contains("message TagsEntry"));
+}
+
+#[test]
+fn the_guid_of_another_registry_survives_a_deletion_and_compaction() {
+    let mut registry = Registry::default();
+    let md5 = BASE64_STANDARD.encode([7; 16]);
+    let value = json!({"subject": "a", "version": 1, "id": 1, "schema": r#""int""#, "md5": md5});
+    let key = Key::of_version("a", 1).to_bytes();
+    (registry
+        .state
+        .apply(&key, Some(value.to_string().as_bytes())))
+    .unwrap();
+    registry.apply(delete_version(&registry.state, "a", Some(1), false).unwrap());
+    registry.restart();
+    let guid = uuid::Uuid::from_bytes([7; 16]);
+    assert_eq!(registry.state.id_of(guid), Some(1));
+}
+
+#[test]
 fn rules_and_metadata_are_stored_and_later_versions_inherit_them() {
     let mut registry = Registry::default();
     let rules = json!({"domainRules": [{"name": "protect", "type": "ENCRYPT"}]});
@@ -121,7 +173,8 @@ fn rules_and_metadata_are_stored_and_later_versions_inherit_them() {
 
     let body = json!({"schema": r#""long""#, "ruleSet": {"domainRules": []}, "metadata": {}});
     let third = registry.register_body("a", body).unwrap();
-    let expected = json!({"subject": "a", "version": 3, "id": 4, "schema": r#""long""#});
+    let mut expected = json!({"subject": "a", "version": 3, "id": 4, "schema": r#""long""#});
+    expected["guid"] = registry.state.guid(4).unwrap().to_string().into();
     assert_eq!(third, expected);
 }
 

@@ -1,55 +1,56 @@
 //! Parses Avro schemas.
 
 use super::avro_data;
+use super::avro_names::Definitions;
 use super::{Dependency, parse_json};
 use anyhow::{Context, Result};
 use apache_avro::Schema;
 use apache_avro::schema::{
-    DecimalSchema, EnumSchema, FixedSchema, InnerDecimalSchema, RecordField, RecordSchema,
-    ResolvedSchema, UuidSchema,
+    DecimalSchema, EnumSchema, FixedSchema, InnerDecimalSchema, Name, RecordField, RecordSchema,
+    UuidSchema,
 };
+use json_comments::CommentSettings;
 use serde_json::{Value, json};
+use std::collections::HashMap;
 
 /// The attribute that holds a field's default.
 const DEFAULT: &str = "millrace.default";
-const PRIMITIVES: [&str; 8] = [
-    "null", "boolean", "int", "long", "float", "double", "bytes", "string",
-];
+
+/// The library's own index moves a type without a namespace into the enclosing one.
+pub(super) type Names<'a> = HashMap<&'a Name, &'a Schema>;
 
 pub(super) struct Avro {
     /// A record with a field for each dependency, and then one for the schema. So each can use
     /// the names of those before it.
     scope: Schema,
     pub(super) normal_form: String,
+    /// If the text has comments. Only Java reads those.
+    pub(super) without_comments: Option<String>,
 }
 
 impl Avro {
     pub(super) fn parse(text: &str, dependencies: &[Dependency]) -> Result<Avro> {
-        let mut types = Vec::new();
-        for Dependency {
-            name, definition, ..
-        } in dependencies
-        {
-            let parsed = parse_json(&definition.text).with_context(|| name.clone())?;
-            // Several references may name the types of one schema.
-            if !types.contains(&parsed) {
-                types.push(parsed);
-            }
+        let plain = strip_comments(text)?;
+        let mut types = vec![parse_json(&plain)?];
+        for dependency in dependencies {
+            let parsed = strip_comments(&dependency.definition.text).and_then(|it| parse_json(&it));
+            types.push(parsed.with_context(|| dependency.name.clone())?);
         }
-        let mut own = parse_json(text)?;
-        types.push(own.clone());
-        let fields = types.into_iter().enumerate();
-        let fields = fields.map(|(index, it)| json!({"name": format!("_{index}"), "type": it}));
-        let mut scope =
-            json!({"type": "record", "name": "_scope", "fields": Vec::from_iter(fields)});
+        let mut definitions = Definitions::extract(&mut types)?;
+        let normal_form = definitions.clone().normal_form(types[0].clone());
+        types.rotate_left(1);
+        let mut fields = Vec::new();
+        for (index, mut written) in types.into_iter().enumerate() {
+            definitions.write_out(&mut written, 0)?;
+            fields.push(json!({"name": format!("_{index}"), "type": written}));
+        }
+        let mut scope = json!({"type": "record", "name": "_scope", "fields": fields});
         relax(&mut scope);
-        normalize(&mut own, "");
-        let avro = Avro {
+        Ok(Avro {
             scope: Schema::parse(scope)?,
-            normal_form: own.to_string(),
-        };
-        avro.names()?;
-        Ok(avro)
+            normal_form,
+            without_comments: (plain != text).then_some(plain),
+        })
     }
 
     pub(super) fn root(&self) -> &Schema {
@@ -59,17 +60,44 @@ impl Avro {
         &scope.fields.last().expect("it should have a field").schema
     }
 
-    pub(super) fn names(&self) -> Result<ResolvedSchema<'_>> {
-        Ok(ResolvedSchema::new(&self.scope)?)
+    pub(super) fn names(&self) -> Names<'_> {
+        let mut names = Names::new();
+        let mut waiting = vec![&self.scope];
+        while let Some(schema) = waiting.pop() {
+            let name = match encoded(schema) {
+                Encoded::Primitive(_) => None,
+                Encoded::Array(inner) | Encoded::Map(inner) => {
+                    waiting.push(inner);
+                    None
+                }
+                Encoded::Union(branches) => {
+                    waiting.extend(branches);
+                    None
+                }
+                Encoded::Record(record) => {
+                    waiting.extend(record.fields.iter().map(|it| &it.schema));
+                    Some(&record.name)
+                }
+                Encoded::Enum(EnumSchema { name, .. })
+                | Encoded::Fixed(FixedSchema { name, .. }) => Some(name),
+            };
+            names.extend(name.map(|it| (it, schema)));
+        }
+        names
     }
 
     pub(super) fn decode(&self, payload: &[u8]) -> Result<String> {
-        avro_data::decode(self.root(), &self.names()?, payload)
+        avro_data::decode(self.root(), &self.names(), payload)
     }
 
     pub(super) fn encode(&self, value: &Value, bytes: &mut Vec<u8>) -> Result<()> {
-        avro_data::encode(self.root(), &self.names()?, value, bytes)
+        avro_data::encode(self.root(), &self.names(), value, bytes)
     }
+}
+
+fn strip_comments(text: &str) -> Result<String> {
+    let plain = CommentSettings::c_style().strip_comments(text.as_bytes());
+    std::io::read_to_string(plain).context("it is not JSON: a string or a comment is incomplete")
 }
 
 pub(super) fn default_of(field: &RecordField) -> Option<&Value> {
@@ -84,6 +112,9 @@ fn relax(schema: &mut Value) {
         _ => return,
     };
     members.remove("doc");
+    if members.contains_key("symbols") && members.get("default").is_some_and(Value::is_null) {
+        members.remove("default");
+    }
     if members.contains_key("fields") && members.get("type").is_some_and(|it| it == "error") {
         members.insert("type".to_owned(), "record".into());
     }
@@ -114,9 +145,9 @@ pub(super) enum Encoded<'a> {
     Fixed(&'a FixedSchema),
 }
 
-pub(super) fn follow<'a>(schema: &'a Schema, names: &ResolvedSchema<'a>) -> &'a Schema {
+pub(super) fn follow<'a>(schema: &'a Schema, names: &Names<'a>) -> &'a Schema {
     match schema {
-        Schema::Ref { name } => names.get_names().get(name).copied().unwrap_or(schema),
+        Schema::Ref { name } => names.get(name).copied().unwrap_or(schema),
         _ => schema,
     }
 }
@@ -155,54 +186,3 @@ pub(super) fn encoded(schema: &Schema) -> Encoded<'_> {
 }
 
 pub(super) const UNKNOWN: &str = "an unknown type";
-
-/// Gives each name in full, and each primitive as a string. Unlike Avro's canonical form, it keeps
-/// defaults, logical types and every other attribute.
-fn normalize(schema: &mut Value, namespace: &str) {
-    let qualified = |name: &str, namespace: &str| {
-        if name.contains('.') || namespace.is_empty() {
-            name.to_owned()
-        } else {
-            format!("{namespace}.{name}")
-        }
-    };
-    // Java drops these from a type without a name, so its serializers do not send them.
-    if let Value::Object(members) = schema
-        && let Some(Value::String(kind)) = members.get("type")
-        && (PRIMITIVES.contains(&kind.as_str()) || kind == "array" || kind == "map")
-    {
-        members.retain(|key, _| !matches!(key.as_str(), "name" | "namespace" | "doc" | "aliases"));
-    }
-    match schema {
-        Value::String(name) if !PRIMITIVES.contains(&name.as_str()) => {
-            *name = qualified(name, namespace);
-        }
-        Value::Array(branches) => branches.iter_mut().for_each(|it| normalize(it, namespace)),
-        Value::Object(members) if members.len() == 1 && members.contains_key("type") => {
-            *schema = members["type"].take();
-            normalize(schema, namespace);
-        }
-        Value::Object(members) => {
-            let mut inner = namespace.to_owned();
-            if let Some(Value::String(name)) = members.get("name").cloned() {
-                let own = members.remove("namespace");
-                let name = qualified(
-                    &name,
-                    own.as_ref().and_then(Value::as_str).unwrap_or(&inner),
-                );
-                inner = name.rsplit_once('.').unwrap_or_default().0.to_owned();
-                members.insert("name".to_owned(), name.into());
-            }
-            for (key, member) in members {
-                match (key.as_str(), member) {
-                    ("items" | "values", member) => normalize(member, &inner),
-                    ("fields", Value::Array(fields)) => (fields.iter_mut())
-                        .filter_map(|it| it.get_mut("type"))
-                        .for_each(|it| normalize(it, &inner)),
-                    _ => {}
-                }
-            }
-        }
-        _ => {}
-    }
-}

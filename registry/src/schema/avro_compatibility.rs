@@ -2,11 +2,11 @@
 //!
 //! The library's own check ignores the aliases of types, and does not follow names.
 
-use super::avro::{Avro, Encoded, UNKNOWN, default_of, encoded, follow};
+use super::avro::{Avro, Encoded, Names, UNKNOWN, default_of, encoded, follow};
 use super::avro_data::Encoder;
 use super::{PROBLEMS_MAX, problem};
 use apache_avro::Schema;
-use apache_avro::schema::{EnumSchema, FixedSchema, RecordSchema, ResolvedSchema};
+use apache_avro::schema::{EnumSchema, FixedSchema, RecordSchema};
 use serde_json::Value;
 use std::collections::{HashMap, HashSet};
 
@@ -15,8 +15,8 @@ const DEPTH_MAX: usize = 500;
 const STEPS_MAX: usize = 2_000_000;
 
 struct Checker<'a> {
-    reader_names: &'a ResolvedSchema<'a>,
-    writer_names: &'a ResolvedSchema<'a>,
+    reader_names: &'a Names<'a>,
+    writer_names: &'a Names<'a>,
     /// By reader and writer. A pair that is being checked has no problems, which ends recursion.
     records: HashMap<(*const RecordSchema, *const RecordSchema), Vec<String>>,
     defaults: Encoder<'a>,
@@ -25,8 +25,8 @@ struct Checker<'a> {
 }
 
 pub(super) fn problems(reader: &Avro, writer: &Avro) -> Vec<String> {
-    let reader_names = reader.names().expect("parsing should resolve the names");
-    let writer_names = writer.names().expect("parsing should resolve the names");
+    let reader_names = reader.names();
+    let writer_names = writer.names();
     let mut checker = Checker {
         reader_names: &reader_names,
         writer_names: &writer_names,

@@ -4,10 +4,10 @@
 //! unions. This form is that of Avro's specification, except that a decimal is its digits, and a
 //! union names its branch only if the value could be of another one.
 
-use super::avro::{Encoded, default_of, encoded, follow};
+use super::avro::{Encoded, Names, default_of, encoded, follow};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use apache_avro::Schema;
-use apache_avro::schema::{DecimalSchema, RecordSchema, ResolvedSchema};
+use apache_avro::schema::{DecimalSchema, RecordSchema};
 use bigdecimal::BigDecimal;
 use bigdecimal::num_bigint::BigInt;
 use prost_reflect::prost::encoding::{decode_varint, encode_varint};
@@ -54,7 +54,7 @@ fn branch_name(schema: &Schema) -> String {
     }
 }
 
-fn needs_name(branch: &Schema, branches: &[Schema], names: &ResolvedSchema<'_>) -> bool {
+fn needs_name(branch: &Schema, branches: &[Schema], names: &Names<'_>) -> bool {
     let own = shape(branch);
     let alike = branches.iter().filter(|it| shape(follow(it, names)) == own);
     own != Shape::Other
@@ -75,7 +75,7 @@ fn is_raw(root: &Schema) -> bool {
 
 pub(super) fn encode(
     schema: &Schema,
-    names: &ResolvedSchema<'_>,
+    names: &Names<'_>,
     value: &Value,
     bytes: &mut Vec<u8>,
 ) -> Result<()> {
@@ -90,11 +90,7 @@ pub(super) fn encode(
     Ok(())
 }
 
-pub(super) fn decode(
-    schema: &Schema,
-    names: &ResolvedSchema<'_>,
-    payload: &[u8],
-) -> Result<String> {
+pub(super) fn decode(schema: &Schema, names: &Names<'_>, payload: &[u8]) -> Result<String> {
     let mut decoder = Decoder {
         names,
         rest: payload,
@@ -111,7 +107,7 @@ pub(super) fn decode(
 }
 
 struct Decoder<'a> {
-    names: &'a ResolvedSchema<'a>,
+    names: &'a Names<'a>,
     rest: &'a [u8],
     json: String,
 }
@@ -272,7 +268,7 @@ impl<'a> Decoder<'a> {
 }
 
 pub(super) struct Encoder<'a> {
-    names: &'a ResolvedSchema<'a>,
+    names: &'a Names<'a>,
     /// Unions are tried, and defaults may contain defaults.
     steps: Cell<usize>,
 }
@@ -300,7 +296,7 @@ fn put_bytes(content: &[u8], bytes: &mut Vec<u8>) {
 }
 
 impl<'a> Encoder<'a> {
-    pub(super) fn new(names: &'a ResolvedSchema<'a>) -> Self {
+    pub(super) fn new(names: &'a Names<'a>) -> Self {
         Encoder {
             names,
             steps: Cell::new(0),

@@ -12,25 +12,25 @@ type Object = Map<String, Value>;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Contract {
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    metadata: Option<Object>,
+    pub(super) metadata: Option<Object>,
     #[serde(rename = "ruleSet", default, skip_serializing_if = "Option::is_none")]
-    rule_set: Option<Object>,
+    pub(super) rule_set: Option<Object>,
 }
 
 /// Clients differ in whether they send the members that have no value.
 impl PartialEq for Contract {
     fn eq(&self, other: &Contract) -> bool {
-        self.normal_form() == other.normal_form()
+        let is_same_part = |one: &Option<Object>, other: &Option<Object>| {
+            are_same_members(one.iter().flatten(), other.iter().flatten())
+        };
+        is_same_part(&self.metadata, &other.metadata)
+            && is_same_part(&self.rule_set, &other.rule_set)
     }
 }
 
 impl Eq for Contract {}
 
 impl Contract {
-    fn normal_form(&self) -> [Option<Value>; 2] {
-        [&self.metadata, &self.rule_set].map(|it| without_empty(&Value::Object(it.clone()?)))
-    }
-
     /// The first rule of these lists that is not disabled.
     fn active_rule(&self, lists: &[&str]) -> Option<&str> {
         let lists = lists
@@ -87,25 +87,40 @@ impl Contract {
         if is_numbered && let Some(properties) = self.properties() {
             properties.insert(VERSION.to_owned(), number.to_string().into());
         }
-        let [metadata, rule_set] = self.normal_form();
-        self.metadata.take_if(|_| metadata.is_none());
-        self.rule_set.take_if(|_| rule_set.is_none());
+        self.metadata.take_if(|it| it.values().all(is_empty));
+        self.rule_set.take_if(|it| it.values().all(is_empty));
     }
 }
 
-/// `None` if nothing is left but nulls, `false`, and empty arrays and objects.
-pub(crate) fn without_empty(value: &Value) -> Option<Value> {
+/// Whether it has nothing but nulls, `false`, and empty arrays and objects.
+pub(crate) fn is_empty(value: &Value) -> bool {
     match value {
-        Value::Null | Value::Bool(false) => None,
-        Value::Array(items) => {
-            let items = Vec::from_iter(items.iter().filter_map(without_empty));
-            (!items.is_empty()).then(|| items.into())
+        Value::Null | Value::Bool(false) => true,
+        Value::Array(items) => items.iter().all(is_empty),
+        Value::Object(members) => members.values().all(is_empty),
+        _ => false,
+    }
+}
+
+/// Ignores what is empty, and ends at the first difference. The members are sorted.
+fn are_same_members<'a, K: PartialEq>(
+    one: impl Iterator<Item = (K, &'a Value)>,
+    other: impl Iterator<Item = (K, &'a Value)>,
+) -> bool {
+    let mut other = other.filter(|it| !is_empty(it.1));
+    let are_found = one
+        .filter(|it| !is_empty(it.1))
+        .all(|(key, value)| (other.next()).is_some_and(|it| it.0 == key && are_same(value, it.1)));
+    are_found && other.next().is_none()
+}
+
+fn are_same(one: &Value, other: &Value) -> bool {
+    match (one, other) {
+        (Value::Object(one), Value::Object(other)) => are_same_members(one.iter(), other.iter()),
+        (Value::Array(one), Value::Array(other)) => {
+            let unnamed = |it| ((), it);
+            are_same_members(one.iter().map(unnamed), other.iter().map(unnamed))
         }
-        Value::Object(members) => {
-            let kept = |(key, member): (&String, _)| Some((key.clone(), without_empty(member)?));
-            let members = Object::from_iter(members.iter().filter_map(kept));
-            (!members.is_empty()).then(|| members.into())
-        }
-        other => Some(other.clone()),
+        _ => one == other,
     }
 }

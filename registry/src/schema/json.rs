@@ -1,22 +1,14 @@
 //! Parses JSON Schemas, and validates values.
 
 use super::json_compatibility::Document;
-use super::{Dependency, parse_json};
+use super::json_leniency::{SCHEMA_MAPS, relax};
+use super::{Definition, Dependency, parse_json};
 use anyhow::{Context, Result, anyhow, ensure};
 use jsonschema::{Draft, Validator};
 use serde_json::Value;
 
 /// The member of `definitions` that holds a dependency begins with this.
 const DEPENDENCY_PREFIX: &str = "millrace-reference-";
-/// The members of these are schemas, whatever their names.
-const SCHEMA_MAPS: [&str; 6] = [
-    "properties",
-    "patternProperties",
-    "definitions",
-    "$defs",
-    "dependencies",
-    "dependentSchemas",
-];
 const DATA_KEYWORDS: [&str; 4] = ["const", "enum", "default", "examples"];
 
 pub(super) struct Json {
@@ -27,8 +19,8 @@ pub(super) struct Json {
 }
 
 impl Json {
-    pub(super) fn parse(text: &str, dependencies: &[Dependency]) -> Result<Json> {
-        let mut document = parse_json(text)?;
+    pub(super) fn parse(own: &Definition, dependencies: &[Dependency]) -> Result<Json> {
+        let mut document = parse_json(&own.text)?;
         let normal_form = document.to_string();
         // Confluent's registry reads a dialect that it does not know as draft 7.
         if Draft::Draft7.detect(&document) == Draft::Unknown
@@ -36,7 +28,8 @@ impl Json {
         {
             members.remove("$schema");
         }
-        link(&mut document, "", dependencies);
+        relax(&mut document);
+        link(&mut document, &Scope::new("", own, dependencies));
         for (
             index,
             Dependency {
@@ -45,7 +38,12 @@ impl Json {
         ) in dependencies.iter().enumerate()
         {
             let mut embedded = parse_json(&definition.text).with_context(|| name.clone())?;
-            link(&mut embedded, &pointer_of(index), dependencies);
+            relax(&mut embedded);
+            let pointer = pointer_of(index);
+            link(
+                &mut embedded,
+                &Scope::new(&pointer, definition, dependencies),
+            );
             if let Value::Object(members) = &mut embedded {
                 members.retain(|key, _| !matches!(key.as_str(), "$id" | "id" | "$schema"));
             }
@@ -79,41 +77,68 @@ fn pointer_of(dependency: usize) -> String {
     format!("/definitions/{DEPENDENCY_PREFIX}{dependency}")
 }
 
-/// Makes each `$ref` point into the combined document. `own` is where this schema goes in it.
-fn link(schema: &mut Value, own: &str, dependencies: &[Dependency]) {
+/// What a `$ref` in one schema can name.
+struct Scope<'a> {
+    /// Where that schema goes in the combined document.
+    pointer: &'a str,
+    /// The names and indexes of its own references, which come first, and of all others.
+    names: [Vec<(&'a str, usize)>; 2],
+}
+
+impl<'a> Scope<'a> {
+    fn new(pointer: &'a str, schema: &Definition, dependencies: &'a [Dependency]) -> Scope<'a> {
+        let mut names = [Vec::new(), Vec::new()];
+        for (index, dependency) in dependencies.iter().enumerate() {
+            let is_other = !dependency.is_among(&schema.references);
+            names[usize::from(is_other)].push((dependency.name.as_str(), index));
+        }
+        Scope { pointer, names }
+    }
+
+    /// The index of a dependency.
+    fn find(&self, url: &str) -> Option<usize> {
+        // A relative URL may stand for the whole one, which is the reference's name.
+        let suffix = url.trim_start_matches(['.', '/']);
+        let is_similar = |name: &str| {
+            (name.strip_suffix(suffix)).is_some_and(|it| it.is_empty() || it.ends_with('/'))
+        };
+        self.names.iter().find_map(|names| {
+            let mut similar = names.iter().filter(|it| is_similar(it.0));
+            let only = similar.next().filter(|_| similar.next().is_none());
+            names.iter().find(|it| it.0 == url).or(only).map(|it| it.1)
+        })
+    }
+}
+
+/// Makes each `$ref` point into the combined document.
+fn link(schema: &mut Value, scope: &Scope<'_>) {
     let members = match schema {
-        Value::Array(items) => return items.iter_mut().for_each(|it| link(it, own, dependencies)),
+        Value::Array(items) => return items.iter_mut().for_each(|it| link(it, scope)),
         Value::Object(members) => members,
         _ => return,
     };
     for (key, member) in members {
         match (key.as_str(), member) {
             ("$ref", Value::String(target)) => {
-                if let Some(linked) = linked(target, own, dependencies) {
+                if let Some(linked) = linked(target, scope) {
                     *target = linked;
                 }
             }
             (key, Value::Object(schemas)) if SCHEMA_MAPS.contains(&key) => {
-                (schemas.values_mut()).for_each(|it| link(it, own, dependencies));
+                (schemas.values_mut()).for_each(|it| link(it, scope));
             }
             (key, _) if DATA_KEYWORDS.contains(&key) => {}
-            (_, member) => link(member, own, dependencies),
+            (_, member) => link(member, scope),
         }
     }
 }
 
-fn linked(target: &str, own: &str, dependencies: &[Dependency]) -> Option<String> {
+fn linked(target: &str, scope: &Scope<'_>) -> Option<String> {
     let (url, fragment) = target.split_once('#').unwrap_or((target, ""));
     let document = if url.is_empty() {
-        own.to_owned()
+        scope.pointer.to_owned()
     } else {
-        // A relative URL may stand for the whole one, which is the reference's name.
-        let suffix = format!("/{}", url.trim_start_matches(['.', '/']));
-        let has_suffix =
-            |index: &usize| format!("/{}", dependencies[*index].name).ends_with(&suffix);
-        let similar = Vec::from_iter((0..dependencies.len()).filter(has_suffix));
-        let exact = dependencies.iter().position(|it| it.name == url);
-        pointer_of(exact.or(similar.first().copied().filter(|_| similar.len() == 1))?)
+        pointer_of(scope.find(url)?)
     };
     let is_anchor = !fragment.is_empty() && !fragment.starts_with('/');
     Some(if is_anchor {

@@ -7,7 +7,8 @@ use super::problem;
 use anyhow::Result;
 use jsonschema::Draft;
 use jsonschema::canonical::{self, CanonicalSchema, Containment};
-use serde_json::{Map, Value};
+use serde_json::{Map, Number, Value};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Each costs a comparison of its own.
 const EXPLAINED_PLACES_MAX: usize = 30;
@@ -30,6 +31,36 @@ impl Document {
     /// Without `$schema`, Confluent's serializers assume draft 7 too.
     pub(super) fn draft(&self) -> Draft {
         Draft::Draft7.detect(&self.0)
+    }
+}
+
+/// The library cannot compare numbers near the ends of 64 bits. Containment depends only on their
+/// order, so both schemas get smaller ones in the same order, with an integer between any two.
+/// That does not keep their divisors, so schemas with `multipleOf` stay as they are.
+pub(super) fn shrink_large_numbers(schemas: &mut Value) {
+    const LARGE: i128 = 1 << 52;
+    fn find<'a>(value: &'a mut Value, found: &mut Vec<(i128, &'a mut Value)>) {
+        let float = || value.as_f64().map(|it| it as i128);
+        let number = value.as_number().and_then(Number::as_i128).or_else(float);
+        match (number, value) {
+            // The cast saturates, and then no longer keeps the order.
+            (Some(number), value) if (LARGE..i128::MAX).contains(&number.saturating_abs()) => {
+                found.push((number, value));
+            }
+            (_, Value::Array(items)) => items.iter_mut().for_each(|it| find(it, found)),
+            (_, Value::Object(members)) => members.values_mut().for_each(|it| find(it, found)),
+            _ => {}
+        }
+    }
+    if schemas.to_string().contains("\"multipleOf\"") {
+        return;
+    }
+    let mut found = Vec::new();
+    find(schemas, &mut found);
+    let sizes = BTreeSet::from_iter(found.iter().map(|it| it.0.abs()));
+    let smaller = BTreeMap::from_iter(sizes.into_iter().zip((LARGE as i64..).step_by(2)));
+    for (number, value) in found {
+        *value = (number.signum() as i64 * smaller[&number.abs()]).into();
     }
 }
 
@@ -138,7 +169,7 @@ fn explain_properties(
         Some(Value::Array(items)) => (items.iter())
             .filter_map(|it| Some(it.as_str()?.to_owned()))
             .collect(),
-        _ => std::collections::BTreeSet::new(),
+        _ => BTreeSet::new(),
     };
     let first_only_in = |one, other, keyword| {
         let name = names(one, keyword)

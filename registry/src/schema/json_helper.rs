@@ -35,7 +35,9 @@ fn ask(reader: &Document, writer: &Document) -> Result<Vec<String>> {
         .stderr(Stdio::null())
         .spawn()
         .context("cannot start a process")?;
-    let input = serde_json::to_vec(&[&reader.0, &writer.0])?;
+    let mut schemas = serde_json::json!([reader.0, writer.0]);
+    json_compatibility::shrink_large_numbers(&mut schemas);
+    let input = serde_json::to_vec(&schemas)?;
     let sent = child
         .stdin
         .take()

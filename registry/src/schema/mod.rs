@@ -3,14 +3,17 @@
 mod avro;
 mod avro_compatibility;
 mod avro_data;
+mod avro_names;
 mod contract;
+mod guid;
 mod json;
 mod json_compatibility;
 mod json_helper;
+mod json_leniency;
 mod protobuf;
 
 pub use self::contract::Contract;
-pub(crate) use self::contract::without_empty;
+pub(crate) use self::contract::is_empty;
 pub use self::json_helper::run_if_helper;
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -64,6 +67,13 @@ pub struct Definition {
 }
 
 impl Definition {
+    /// What the text means if it comes without a GUID, and so may be from version 0.5.0. `None` if
+    /// that is the same.
+    pub fn upgraded_text(&self) -> Option<String> {
+        let is_protobuf = self.schema_type == SchemaType::Protobuf;
+        is_protobuf.then(|| protobuf::write_out_printed(&self.text))?
+    }
+
     /// The text, if it is a Protobuf descriptor and not source.
     pub(crate) fn as_descriptor(&self) -> Option<String> {
         let is_protobuf = self.schema_type == SchemaType::Protobuf;
@@ -97,6 +107,14 @@ struct Dependency {
     definition: Arc<Definition>,
 }
 
+impl Dependency {
+    fn is_among(&self, references: &[Reference]) -> bool {
+        (references.iter()).any(|it| {
+            it.name == self.name && it.subject == self.subject && it.version == self.version
+        })
+    }
+}
+
 /// Equal for texts that differ only in layout, order or spelling.
 pub(crate) type Fingerprint = [u8; 32];
 
@@ -126,7 +144,7 @@ impl Schema {
                 SchemaType::Protobuf => {
                     Format::Protobuf(protobuf::Protobuf::parse(text, dependencies)?)
                 }
-                SchemaType::Json => Format::Json(json::Json::parse(text, dependencies)?),
+                SchemaType::Json => Format::Json(json::Json::parse(definition, dependencies)?),
             }))
         };
         // A registration parses the stored schemas too, and one of them must not stop all others.
@@ -142,11 +160,12 @@ impl Schema {
         Sha256::digest(normal_form).into()
     }
 
-    /// The text to store, if the client has sent a Protobuf descriptor.
-    pub(crate) fn source_of_descriptor(&self) -> Option<&str> {
+    /// If not all clients can read the text that was sent.
+    pub(crate) fn text_to_store(&self) -> Option<&str> {
         match &self.0 {
+            Format::Avro(schema) => schema.without_comments.as_deref(),
             Format::Protobuf(schema) if schema.is_from_descriptor => Some(&schema.normal_form),
-            Format::Avro(_) | Format::Protobuf(_) | Format::Json(_) => None,
+            Format::Protobuf(_) | Format::Json(_) => None,
         }
     }
 
@@ -229,7 +248,12 @@ impl Resolver<'_, '_> {
                 subject,
                 version,
             } = reference;
-            let known = self.found.iter().find(|it| it.name == *name);
+            // A relative `$ref` means another file in each schema that has it.
+            let is_local = definition.schema_type == SchemaType::Json;
+            let is_namesake = |it: &Dependency| {
+                it.name == *name && (!is_local || it.is_among(&definition.references))
+            };
+            let known = self.found.iter().find(|it| is_namesake(it));
             // Versions of a Protobuf file read each other's data, so the newest can stand for all.
             let is_version = definition.schema_type == SchemaType::Protobuf
                 && known.is_some_and(|it| it.subject == *subject);
@@ -278,7 +302,7 @@ impl Resolver<'_, '_> {
                 self.found.len() < REFERENCES_MAX,
                 "it refers to more than {REFERENCES_MAX} schemas"
             );
-            self.found.retain(|it| it.name != *name);
+            self.found.retain(|it| !is_namesake(it));
             self.found.push(Dependency {
                 name: name.clone(),
                 subject: subject.clone(),
@@ -308,4 +332,4 @@ fn parse_json(text: &str) -> Result<Value> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -13,6 +13,29 @@ fn parse(schema_type: SchemaType, text: &str) -> Schema {
     Schema::parse(&definition, &mut |_| bail!("it has no references")).unwrap()
 }
 
+/// Each text is the only version of the subject with its index. A reference is a name and an index.
+fn parse_last(schema_type: SchemaType, texts: &[(Value, &[(&str, usize)])]) -> Result<Schema> {
+    let definition = |index: usize| Definition {
+        schema_type,
+        references: Vec::from_iter(texts[index].1.iter().map(|(name, index)| Reference {
+            name: (*name).to_owned(),
+            subject: index.to_string(),
+            version: 1,
+        })),
+        text: texts[index].0.to_string(),
+        ..Definition::default()
+    };
+    let mut lookup = |it: &Reference| Ok(Arc::new(definition(it.subject.parse()?)));
+    Schema::parse(&definition(texts.len() - 1), &mut lookup)
+}
+
+/// Its fields are `f0`, `f1` and so on.
+fn avro_record(name: &str, types: &[Value]) -> Value {
+    let fields = types.iter().enumerate();
+    let fields = fields.map(|(index, it)| json!({"name": format!("f{index}"), "type": it}));
+    json!({"type": "record", "name": name, "fields": Vec::from_iter(fields)})
+}
+
 fn round_trip(schema: &Schema, value: &Value, message: Option<&str>) -> Value {
     let mut bytes = Vec::new();
     schema
@@ -44,12 +67,83 @@ const PROTO2: &str = r#"
     service Shop { rpc Watch (Order) returns (stream Order.Line); }
 "#;
 
+/// Java counts `Paid` as the first nested message. In protoc's descriptor it is the second.
+pub(crate) const EVENT: &str = r#"syntax = "proto3";
+message Event {
+  map<string, string> tags = 1;
+  message Paid {
+    int32 paid = 1;
+  }
+  message Refunded {
+    int32 refunded = 1;
+  }
+}
+"#;
+
+/// The path to the nested message with this index, and then a first field of 7.
+fn nested_event(index: u8) -> [u8; 5] {
+    [4, 0, index * 2, 8, 7]
+}
+
+#[test]
+fn a_map_has_no_index_before_the_declared_messages_of_a_text() {
+    let schema = parse(SchemaType::Protobuf, EVENT);
+    assert_eq!(schema.decode(&nested_event(0)).unwrap(), r#"{"paid":7}"#);
+    let mut bytes = Vec::new();
+    (schema.encode(br#"{"refunded":7}"#, Some("Event.Refunded"), &mut bytes)).unwrap();
+    assert_eq!(bytes, nested_event(1));
+}
+
+#[test]
+fn the_text_of_a_descriptor_declares_the_map_entries_that_its_records_count() {
+    use base64::prelude::{BASE64_STANDARD, Engine};
+    use prost_reflect::prost::Message;
+    let file = protox::file::File::from_source("event.proto", EVENT).unwrap();
+    let descriptor = BASE64_STANDARD.encode(file.file_descriptor_proto().encode_to_vec());
+    let sent = parse(SchemaType::Protobuf, &descriptor);
+    let text = sent.text_to_store().unwrap();
+    let declared = text.lines().filter_map(|it| it.strip_prefix("  message "));
+    let expected = ["TagsEntry {", "Paid {", "Refunded {"];
+    assert_eq!(Vec::from_iter(declared), expected);
+    let own = parse(SchemaType::Protobuf, EVENT);
+    assert_ne!(sent.fingerprint(), own.fingerprint());
+
+    // This is what version 0.5.0 has stored for that descriptor.
+    let upgrade = |text: &str| {
+        let stored = Definition {
+            schema_type: SchemaType::Protobuf,
+            text: text.to_owned(),
+            ..Definition::default()
+        };
+        stored.upgraded_text()
+    };
+    for (printed, by_hand) in [("> ", ">  "), ("\n  ", "\n    "), (";\n", ";\n\n")] {
+        assert_eq!(upgrade(&EVENT.replace(printed, by_hand)), None);
+    }
+    let upgraded = parse(SchemaType::Protobuf, &upgrade(EVENT).unwrap());
+    assert_eq!(upgraded.fingerprint(), sent.fingerprint());
+    assert_eq!(upgraded.decode(&nested_event(1)).unwrap(), r#"{"paid":7}"#);
+    let event = json!({"tags": {"a": "b"}});
+    assert_eq!(round_trip(&upgraded, &event, None), event);
+}
+
+#[test]
+fn the_options_of_confluent_need_no_import() {
+    let text =
+        r#"syntax = "proto3"; message A { int32 n = 1 [(confluent.field_meta) = {doc: "d"}]; }"#;
+    let imported = format!("{text} import \"confluent/meta.proto\";");
+    assert_eq!(
+        parse(SchemaType::Protobuf, text).fingerprint(),
+        parse(SchemaType::Protobuf, &imported).fingerprint()
+    );
+}
+
 #[test]
 fn a_protobuf_descriptor_is_the_same_schema_as_its_source() {
     let source = parse(SchemaType::Protobuf, PROTO2);
     let descriptor = parse(SchemaType::Protobuf, &source.descriptor().unwrap());
     assert_eq!(descriptor.fingerprint(), source.fingerprint());
-    let text = descriptor.source_of_descriptor().unwrap();
+    let text = descriptor.text_to_store().unwrap();
     for kept in [
         "piece\\n",
         "default = inf",
@@ -277,6 +371,115 @@ fn a_refusal_names_its_cause() {
         let error = format!("{:#}", error.unwrap());
         assert!(error.contains(cause), "{error}");
     }
+    let rpc = |index| format!("rpc M{index} (.a.b.A) returns (.a.b.A) {{}}");
+    let rpcs = String::from_iter((0..50).map(rpc));
+    let service = format!("package a.b; message A {{}} service S {{ {rpcs} }}");
+    parse(SchemaType::Protobuf, &service);
     let comments = "// a < b. { \n".repeat(200);
     parse(SchemaType::Protobuf, &format!("{comments}message A {{}}"));
+}
+
+#[test]
+fn avro_references_may_have_equal_copies_of_a_type() {
+    let event = |name, cents: &str| avro_record(name, &[avro_record("Money", &[json!(cents)])]);
+    let union = |cents| {
+        let texts: [(Value, &[_]); 3] = [
+            (event("shop.Paid", "long"), &[]),
+            (event("shop.Refunded", cents), &[]),
+            (json!(["shop.Paid", "shop.Refunded"]), &[("a", 0), ("b", 1)]),
+        ];
+        parse_last(SchemaType::Avro, &texts)
+    };
+    let refund = json!({"shop.Refunded": {"f0": {"f0": 7}}});
+    assert_eq!(round_trip(&union("long").unwrap(), &refund, None), refund);
+    let error = union("string").err().unwrap().to_string();
+    assert_eq!(error, "the type shop.Money has two different definitions");
+}
+
+#[test]
+fn an_avro_name_is_found_in_its_namespace_and_then_outside_any() {
+    let local = avro_record("Place", &[json!("boolean")]);
+    let outside = |name| avro_record(name, &[json!("string")]);
+    let trip = avro_record("shop.Trip", &[json!("Place"), json!("Address"), local]);
+    let texts: [(Value, &[_]); 3] = [
+        (outside("Address"), &[]),
+        (outside("Place"), &[]),
+        (trip, &[("Address", 0), ("Place", 1)]),
+    ];
+    let schema = parse_last(SchemaType::Avro, &texts).unwrap();
+    let trip = json!({"f0": {"f0": true}, "f1": {"f0": "a"}, "f2": {"f0": false}});
+    assert_eq!(round_trip(&schema, &trip, None), trip);
+    assert_eq!(schema.problems_reading(&schema), [""; 0]);
+}
+
+#[test]
+fn avro_types_that_are_used_before_their_definitions_have_a_limited_depth() {
+    let link = |index| avro_record(&format!("T{index}"), &[json!(format!("T{}", index + 1))]);
+    let mut types = Vec::from_iter((0..1_000).map(link));
+    types.push(avro_record("T1000", &[]));
+    let error = parse_last(SchemaType::Avro, &[(types.into(), &[])]).err();
+    assert!(error.unwrap().to_string().contains("levels deep"));
+}
+
+#[test]
+fn an_avro_schema_is_stored_without_its_comments() {
+    let plain = r#"{"type":"enum","name":"E","doc":"/* a */","symbols":["A"],"default":null}"#;
+    assert_eq!(parse(SchemaType::Avro, plain).text_to_store(), None);
+    let commented = parse(SchemaType::Avro, &format!("/* é */ // b\n{plain}// c"));
+    assert_eq!(commented.text_to_store().unwrap().trim(), plain);
+}
+
+#[test]
+fn a_relative_json_reference_is_that_of_its_own_schema() {
+    let event = |name: &str| json!({"properties": {name: {"$ref": "id.json"}}});
+    let both = json!({"allOf": [{"$ref": "billing.json"}, {"$ref": "shop.json"}]});
+    let texts: [(Value, &[_]); 5] = [
+        (json!({"type": "integer"}), &[]),
+        (json!({"type": "string"}), &[]),
+        (event("bill"), &[("id.json", 0)]),
+        (event("order"), &[("id.json", 1)]),
+        (both, &[("billing.json", 2), ("shop.json", 3)]),
+    ];
+    let schema = parse_last(SchemaType::Json, &texts).unwrap();
+    let accepts = |json: &str| {
+        schema
+            .encode(json.as_bytes(), None, &mut Vec::new())
+            .is_ok()
+    };
+    assert!(accepts(r#"{"bill": 1, "order": "a"}"#));
+    assert!(!accepts(r#"{"bill": "a"}"#));
+    assert!(!accepts(r#"{"order": 1}"#));
+}
+
+#[test]
+fn json_schemas_that_only_java_accepts_keep_their_meaning() {
+    let draft_4 = "http://json-schema.org/draft-04/schema#";
+    let draft_2020 = "https://json-schema.org/draft/2020-12/schema";
+    let title = json!({"$id": "#/properties/title", "examples": "a", "type": "string"});
+    let cases = [
+        (json!({"pattern": r"^[\w-.]+$"}), r#""a-.""#, r#""a,""#),
+        (json!({"pattern": r"^[\\d-f]$"}), r#""e""#, r#""-""#),
+        (json!({"pattern": "(?i)^eur$"}), r#""EUR""#, r#""USD""#),
+        (json!({"format": "date"}), r#""2026-01-31""#, r#""soon""#),
+        (json!({"required": ["a", "a"]}), r#"{"a":1}"#, "{}"),
+        (
+            json!({"$schema": draft_4, "required": [], "enum": [1, 1]}),
+            "1",
+            "2",
+        ),
+        (
+            json!({"$schema": draft_2020, "properties": {"title": title}}),
+            r#"{"title":"a"}"#,
+            r#"{"title":1}"#,
+        ),
+    ];
+    for (text, valid, invalid) in cases {
+        let schema = parse(SchemaType::Json, &text.to_string());
+        let accepts = |json: &str| {
+            schema
+                .encode(json.as_bytes(), None, &mut Vec::new())
+                .is_ok()
+        };
+        assert!(accepts(valid) && !accepts(invalid), "{text}");
+    }
 }

@@ -13,11 +13,12 @@ use crate::error::{Code, Outcome};
 use crate::schema::STACK_BYTES;
 use crate::state::State;
 use anyhow::{Context, Result};
+use kafka_client::clock;
 use kafka_client::error::is_retriable;
 use kafka_client::settings::Settings;
-use kafka_client::{Client, clock};
 use serde_json::Value;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -40,6 +41,8 @@ pub(crate) type Decide = dyn Fn(&State) -> Outcome<Plan> + Send + Sync;
 pub struct Cluster {
     pub bootstrap: Vec<String>,
     pub settings: Arc<Settings>,
+    /// The file that the settings are from. It is read again after an error.
+    pub login_file: Option<PathBuf>,
 }
 
 pub(crate) struct Store {
@@ -143,13 +146,10 @@ fn spawn(
     cluster: &Cluster,
     work: impl AsyncFnOnce(Topic) + Send + 'static,
 ) -> Result<()> {
-    let Cluster {
-        bootstrap,
-        settings,
-    } = cluster.clone();
+    let cluster = cluster.clone();
     let running = move || {
         let ended = kafka_client::block_on(async {
-            work(Topic::new(Client::unconnected(bootstrap, settings))).await;
+            work(Topic::new(cluster)).await;
             Ok(())
         });
         if let Err(error) = ended {
@@ -175,6 +175,7 @@ async fn serve_reads(mut topic: Topic, shared: &Shared, queue: &Receiver<Read>) 
         let mut reply_until = None;
         let outcome = result.map_err(|error| {
             topic.forget_leader();
+            topic.reload_login();
             reply_until = is_retriable(&error).then(clock::now);
             let error = format!("{error:#}");
             if error != last_error {
@@ -209,6 +210,7 @@ async fn serve_write(topic: &mut Topic, shared: &Shared, mut write: Write) {
     let mut conflicts = 0_u32;
     let mut attempt_time = Duration::ZERO;
     topic.watched = None;
+    topic.reload_login();
     let outcome = loop {
         let began = clock::now();
         if began >= write.deadline || write.reply.is_closed() {
@@ -265,7 +267,9 @@ async fn attempt(
         *position = snapshot.position();
     }
     let mut records = Vec::new();
-    for record in &plan.records {
+    // First, because the plan's records may have a higher one.
+    let highest_id = (snapshot.unstored_highest_id()).filter(|_| !plan.records.is_empty());
+    for record in highest_id.iter().chain(&plan.records) {
         let spellings = snapshot.state.spellings_of(&record.key);
         records.extend(spellings.map(|it| (it.to_vec(), None)));
         let value = record.value.as_ref().map(|it| it.to_string().into_bytes());

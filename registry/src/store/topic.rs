@@ -1,14 +1,18 @@
 //! Reads `_schemas`, and appends to it in transactions.
 
+use super::Cluster;
+use crate::record::Record;
 use crate::state::State;
 use anyhow::{Context, Result, bail, ensure};
 use kafka_client::configs::Resource;
 use kafka_client::error::{Refusal, check, code_of};
 use kafka_client::offsets::{EARLIEST, LATEST, READ_COMMITTED, READ_UNCOMMITTED};
 use kafka_client::records::{AbortedFilter, read_records};
+use kafka_client::settings::Settings;
 use kafka_client::transaction::{KeyedRecord, Transaction};
 use kafka_client::{Client, ErrorCode, clock};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use wire::{Array, Uuid};
@@ -40,11 +44,37 @@ pub(crate) struct Snapshot {
     topic_id: Option<Uuid>,
     leader_epoch: i32,
     next_offset: i64,
+    /// The offset after the last committed record.
+    records_end: i64,
+    /// The highest id that a record has had.
+    highest_stored_id: i32,
 }
 
 impl Snapshot {
     pub(super) fn position(&self) -> (u64, i64) {
         (self.generation, self.next_offset)
+    }
+
+    /// A restore to a time drops records, and new ones continue after their offsets. Each may have
+    /// had a new id. One offset is that of the last transaction's marker.
+    fn skip_lost_ids(&mut self) {
+        let lost = i32::try_from(self.next_offset - self.records_end - 1).unwrap_or(i32::MAX);
+        let highest = self.highest_stored_id.saturating_add(lost);
+        self.state.highest_id = self.state.highest_id.max(highest);
+    }
+
+    /// The record that keeps the highest id, if no other has it.
+    pub(super) fn unstored_highest_id(&self) -> Option<Record> {
+        let id = self.state.highest_id;
+        (id > self.highest_stored_id).then(|| Record::highest_id(id))
+    }
+
+    fn apply(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<()> {
+        let highest = std::mem::replace(&mut self.state.highest_id, self.highest_stored_id);
+        let applied = self.state.apply(key, value);
+        self.highest_stored_id = self.state.highest_id;
+        self.state.highest_id = highest.max(self.highest_stored_id);
+        applied
     }
 
     fn begin_again(&mut self) {
@@ -67,6 +97,7 @@ struct Location {
 }
 
 pub(super) struct Topic {
+    cluster: Cluster,
     client: Client,
     location: Option<Location>,
     /// So many partitions were found to be the first or empty.
@@ -92,9 +123,10 @@ pub(super) fn is_conflict(error: &anyhow::Error) -> bool {
 }
 
 impl Topic {
-    pub(super) fn new(client: Client) -> Topic {
+    pub(super) fn new(cluster: Cluster) -> Topic {
         Topic {
-            client,
+            client: Client::unconnected(cluster.bootstrap.clone(), cluster.settings.clone()),
+            cluster,
             location: None,
             checked_partitions: 0,
             watched: None,
@@ -104,6 +136,20 @@ impl Topic {
     /// After an error, the leader may have changed.
     pub(super) fn forget_leader(&mut self) {
         self.location = None;
+    }
+
+    /// After an error, the password may have changed too.
+    pub(super) fn reload_login(&mut self) {
+        let cluster = &mut self.cluster;
+        if let Some(path) = &cluster.login_file
+            && let Ok(settings) = Settings::load(path)
+            && settings.has_login()
+            && settings.user_and_password() != cluster.settings.user_and_password()
+        {
+            tracing::info!(path = %path.display(), "the login has changed");
+            cluster.settings = Arc::new(settings);
+            self.client = Client::unconnected(cluster.bootstrap.clone(), cluster.settings.clone());
+        }
     }
 
     /// `None` before the first write.
@@ -165,7 +211,9 @@ impl Topic {
         }
         snapshot.topic_id = Some(location.topic_id);
         snapshot.leader_epoch = snapshot.leader_epoch.max(location.leader_epoch);
-        self.read_to(location, snapshot, end).await
+        self.read_to(location, snapshot, end).await?;
+        snapshot.skip_lost_ids();
+        Ok(())
     }
 
     async fn offset(&mut self, location: &Location, timestamp: i64, isolation: i8) -> Result<i64> {
@@ -237,11 +285,12 @@ impl Topic {
                 let offset = fetched.offset;
                 if offset >= snapshot.next_offset {
                     snapshot.next_offset = offset + 1;
+                    snapshot.records_end = offset + 1;
                     if *watched == Some((offset, false)) {
                         *watched = Some((offset, true));
                     }
                     let key = fetched.record.key.unwrap_or_default();
-                    if let Err(error) = snapshot.state.apply(key, fetched.record.value) {
+                    if let Err(error) = snapshot.apply(key, fetched.record.value) {
                         snapshot.skipped_records += 1;
                         if snapshot.skipped_records.is_power_of_two() {
                             tracing::warn!(offset, %error, "skipped a record of {NAME}");
@@ -260,6 +309,13 @@ impl Topic {
     pub(super) async fn begin(&mut self, snapshot: &mut Snapshot) -> Result<Transaction> {
         self.forget_leader();
         if self.locate(snapshot).await?.is_none() {
+            let brokers = self.client.metadata(Some(&[])).await?.brokers;
+            let broker = brokers.values().next().context("no broker is up")?;
+            let deleted = self.client.deleted_topics(broker).await?;
+            ensure!(
+                deleted.iter().all(|it| it.name != NAME),
+                "it was deleted, and a new one would give its ids to other schemas; undelete or purge it"
+            );
             match self.client.create_topic(NAME, 1, -1, &CONFIGS).await {
                 Err(error) if code_of(&error) == Some(ErrorCode::TopicAlreadyExists) => {}
                 created => created.context(format!("cannot create the topic {NAME}"))?,

@@ -1,9 +1,11 @@
 //! Compiles Protobuf schemas, and converts their messages to and from JSON.
 
 mod compatibility;
+mod map_entries;
 mod nesting;
 mod printer;
 
+pub(super) use self::map_entries::write_out_printed;
 use super::Dependency;
 use anyhow::{Context, Result, anyhow, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -54,6 +56,7 @@ pub(super) struct Protobuf {
 }
 
 /// The only files that an import can name.
+#[derive(Clone)]
 struct Sources {
     own: File,
     texts: HashMap<String, String>,
@@ -73,10 +76,41 @@ impl FileResolver for Sources {
         GoogleFileResolver::new()
             .open_file(name)
             .or_else(|missing| match text {
-                Some(text) => File::from_source(name, text),
+                Some(text) => parse_source(name, text),
                 None => Err(missing),
             })
     }
+}
+
+impl Sources {
+    fn compile(self) -> Result<FileDescriptor> {
+        let name = self.own.name().to_owned();
+        let mut compiler = protox::Compiler::with_file_resolver(self);
+        compiler.open_file(OWN_NAME).map_err(explain)?;
+        let pool = compiler.descriptor_pool();
+        for entry in pool.all_messages().filter(MessageDescriptor::is_map_entry) {
+            let is_whole = entry.fields().map(|it| it.number()).eq([1, 2]);
+            let name = entry.full_name();
+            ensure!(is_whole, "the map entry {name} needs the fields 1 and 2");
+        }
+        let file = pool.get_file_by_name(&name);
+        file.context("the descriptor has no name")
+    }
+}
+
+/// Connect's converter uses Confluent's options without an import, and Confluent's registry
+/// supplies it.
+fn parse_source(name: &str, text: &str) -> Result<File, protox::Error> {
+    const OPTIONS: &str = "confluent/meta.proto";
+    let file = File::from_source(name, text)?;
+    let imports = &file.file_descriptor_proto().dependency;
+    let uses_options = ["file", "message", "field", "enum", "enum_value"]
+        .iter()
+        .any(|it| text.contains(&format!("(confluent.{it}_meta)")));
+    if uses_options && !imports.iter().any(|it| it.ends_with("meta.proto")) {
+        return File::from_source(name, &format!("{text}\nimport \"{OPTIONS}\";"));
+    }
+    Ok(file)
 }
 
 impl Protobuf {
@@ -93,7 +127,7 @@ impl Protobuf {
         let descriptor = descriptor_bytes(text);
         let own = match &descriptor {
             Some(bytes) => File::decode_file_descriptor_proto(bytes.as_slice())?,
-            None => File::from_source(OWN_NAME, text).map_err(|error| {
+            None => parse_source(OWN_NAME, text).map_err(|error| {
                 let is_edition = text
                     .lines()
                     .any(|it| it.trim_start().starts_with("edition"));
@@ -104,11 +138,15 @@ impl Protobuf {
                 }
             })?,
         };
-        let name = own.name().to_owned();
-        let mut compiler = protox::Compiler::with_file_resolver(Sources { own, texts });
-        compiler.open_file(OWN_NAME).map_err(explain)?;
-        let file = compiler.descriptor_pool().get_file_by_name(&name);
-        let file = file.context("the descriptor has no name")?;
+        let mut sources = Sources { own, texts };
+        // Only the source gives errors their lines, so it is compiled as it is first.
+        let mut file = sources.clone().compile()?;
+        let mut parsed = sources.own.file_descriptor_proto().clone();
+        if descriptor.is_none() && map_entries::move_last(&mut parsed.message_type) {
+            parsed.source_code_info = None;
+            sources.own = File::from_file_descriptor_proto(parsed);
+            file = sources.compile()?;
+        }
         let normal_form = printer::print(&file)?;
         if descriptor.is_some() {
             // The text is what gets stored.

@@ -19,8 +19,10 @@ pub(super) fn check(text: &str) -> Result<()> {
             b'{' | b'<' | b'[' => brackets += 1,
             b'}' | b'>' | b']' => brackets = brackets.saturating_sub(1),
             b'.' => dots += 1,
-            b';' | b'=' | b',' | b':' => dots = 0,
             _ => {}
+        }
+        if b";=,:{}".contains(byte) {
+            dots = 0;
         }
         ensure!(
             brackets.max(dots) <= NESTING_MAX,

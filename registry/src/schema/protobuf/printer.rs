@@ -1,6 +1,6 @@
 //! Prints a compiled file as source, without comments and in a fixed order.
 //!
-//! Messages keep their order, also among the entries of maps, because records name them by index.
+//! Declared messages keep their indexes, because records name them by those. See `map_entries`.
 
 use anyhow::{Result, ensure};
 use prost_reflect::prost_types::FieldDescriptorProto;
@@ -9,6 +9,7 @@ use prost_reflect::{
     DynamicMessage, EnumDescriptor, ExtensionDescriptor, FieldDescriptor, FileDescriptor, Kind,
     MessageDescriptor, ServiceDescriptor, Syntax, Value,
 };
+use std::collections::HashSet;
 use std::ops::RangeInclusive;
 
 struct Printer {
@@ -77,30 +78,29 @@ impl Printer {
     fn message(&mut self, message: &MessageDescriptor) {
         self.block(&format!("message {}", message.name()), |printer| {
             printer.option_lines(&message.options());
-            for field in message.fields().filter(|it| !it.is_map()) {
+            let children = Vec::from_iter(message.child_messages());
+            let declared = children.iter().rposition(|it| !it.is_map_entry());
+            let (written_out, entries) = children.split_at(declared.map_or(0, |it| it + 1));
+            let entries = HashSet::<&str>::from_iter(entries.iter().map(|it| it.full_name()));
+            let is_map = |field: &FieldDescriptor| {
+                (field.kind().as_message()).is_some_and(|it| entries.contains(it.full_name()))
+            };
+            for field in message.fields().filter(|it| !is_map(it)) {
                 match field.containing_oneof().filter(|it| !it.is_synthetic()) {
-                    None => printer.field(&field),
+                    None => printer.field(&field, false),
                     Some(oneof) if oneof.fields().all(|it| it.number() >= field.number()) => {
                         let mut fields = Vec::from_iter(oneof.fields());
                         fields.sort_by_key(FieldDescriptor::number);
                         printer.block(&format!("oneof {}", oneof.name()), |printer| {
                             printer.option_lines(&oneof.options());
-                            fields.iter().for_each(|it| printer.field(it));
+                            fields.iter().for_each(|it| printer.field(it, false));
                         });
                     }
                     Some(_) => {}
                 }
             }
-            let maps = Vec::from_iter(message.fields().filter(FieldDescriptor::is_map));
-            for child in message.child_messages() {
-                match maps
-                    .iter()
-                    .find(|it| it.kind().as_message() == Some(&child))
-                {
-                    Some(map) => printer.field(map),
-                    None => printer.message(&child),
-                }
-            }
+            written_out.iter().for_each(|it| printer.message(it));
+            (message.fields().filter(is_map)).for_each(|it| printer.field(&it, true));
             message
                 .child_enums()
                 .for_each(|it| printer.enumeration(&it));
@@ -128,7 +128,7 @@ impl Printer {
         names.for_each(|it| self.line(&format!("reserved {};", quoted(it.as_bytes()))));
     }
 
-    fn field(&mut self, field: &FieldDescriptor) {
+    fn field(&mut self, field: &FieldDescriptor, is_map: bool) {
         let mut options = options(&field.options());
         if field.json_name() != default_json_name(field.name()) {
             options.push(format!(
@@ -136,7 +136,12 @@ impl Printer {
                 quoted(field.json_name().as_bytes())
             ));
         }
-        self.declare(field.field_descriptor_proto(), &field.kind(), options);
+        self.declare(
+            field.field_descriptor_proto(),
+            &field.kind(),
+            is_map,
+            options,
+        );
     }
 
     fn extension(&mut self, extension: &ExtensionDescriptor) {
@@ -146,21 +151,23 @@ impl Printer {
             printer.declare(
                 extension.field_descriptor_proto(),
                 &extension.kind(),
+                false,
                 options,
             );
         });
     }
 
-    fn declare(&mut self, field: &FieldDescriptorProto, kind: &Kind, mut options: Vec<String>) {
+    fn declare(
+        &mut self,
+        field: &FieldDescriptorProto,
+        kind: &Kind,
+        is_map: bool,
+        mut options: Vec<String>,
+    ) {
         self.has_group |= field.r#type() == Type::Group;
         let is_proto2 = self.syntax == Syntax::Proto2;
         let label = match field.label() {
-            _ if kind
-                .as_message()
-                .is_some_and(MessageDescriptor::is_map_entry) =>
-            {
-                ""
-            }
+            _ if is_map => "",
             Label::Repeated => "repeated ",
             Label::Required => "required ",
             _ if field.proto3_optional() || is_proto2 && field.oneof_index.is_none() => "optional ",
@@ -174,10 +181,11 @@ impl Printer {
         }));
         let (name, number) = (field.name(), field.number());
         let options = bracketed(&options);
-        self.line(&format!(
-            "{label}{} {name} = {number}{options};",
-            type_name(kind)
-        ));
+        let kind = match kind {
+            Kind::Message(message) if !is_map => format!(".{}", message.full_name()),
+            kind => type_name(kind),
+        };
+        self.line(&format!("{label}{kind} {name} = {number}{options};"));
     }
 
     fn enumeration(&mut self, enumeration: &EnumDescriptor) {
@@ -234,7 +242,7 @@ pub(super) fn type_name(kind: &Kind) -> String {
     }
 }
 
-fn default_json_name(name: &str) -> String {
+pub(super) fn default_json_name(name: &str) -> String {
     let mut parts = name.split('_');
     let mut result = parts.next().unwrap_or_default().to_owned();
     for mut letters in parts.map(str::chars) {

@@ -1,0 +1,94 @@
+//! Rewrites what the JSON Schema library of Confluent's serializers accepts and ours refuses. The
+//! result accepts the same values.
+
+use serde_json::Value;
+use std::collections::HashSet;
+
+/// The members of these are schemas, whatever their names.
+pub(super) const SCHEMA_MAPS: [&str; 6] = [
+    "properties",
+    "patternProperties",
+    "definitions",
+    "$defs",
+    "dependencies",
+    "dependentSchemas",
+];
+/// Each has a schema or a list of schemas.
+const APPLICATORS: [&str; 15] = [
+    "additionalItems",
+    "additionalProperties",
+    "allOf",
+    "anyOf",
+    "contains",
+    "else",
+    "if",
+    "items",
+    "not",
+    "oneOf",
+    "prefixItems",
+    "propertyNames",
+    "then",
+    "unevaluatedItems",
+    "unevaluatedProperties",
+];
+
+pub(super) fn relax(schema: &mut Value) {
+    let members = match schema {
+        Value::Array(items) => return items.iter_mut().for_each(relax),
+        Value::Object(members) => members,
+        _ => return,
+    };
+    members.retain(|key, member| match (key.as_str(), member) {
+        ("$comment" | "description" | "examples" | "title", _) => false,
+        // Generators give each schema its own place as its id.
+        ("$id", Value::String(id)) => !id.starts_with("#/"),
+        ("required", Value::Array(names)) => {
+            remove_repeats(names);
+            !names.is_empty()
+        }
+        ("enum", Value::Array(values)) => {
+            remove_repeats(values);
+            true
+        }
+        ("pattern", Value::String(pattern)) => {
+            *pattern = escape_hyphens(pattern);
+            if let Some(rest) = pattern.strip_prefix("(?i)") {
+                *pattern = format!("(?i:{rest})");
+            }
+            true
+        }
+        (key, Value::Object(schemas)) if SCHEMA_MAPS.contains(&key) => {
+            schemas.values_mut().for_each(relax);
+            true
+        }
+        (key, member) => {
+            if APPLICATORS.contains(&key) {
+                relax(member);
+            }
+            true
+        }
+    });
+}
+
+fn remove_repeats(items: &mut Vec<Value>) {
+    let mut seen = HashSet::new();
+    items.retain(|it| seen.insert(it.clone()));
+}
+
+/// In `[\w-.]`, the hyphen stands for itself, because no range begins at a class.
+fn escape_hyphens(pattern: &str) -> String {
+    let mut result = String::new();
+    let mut letters = pattern.chars().peekable();
+    while let Some(letter) = letters.next() {
+        result.push(letter);
+        if letter == '\\'
+            && let Some(escaped) = letters.next()
+        {
+            result.push(escaped);
+            if "dDsSwW".contains(escaped) && letters.peek() == Some(&'-') {
+                result.push('\\');
+            }
+        }
+    }
+    result
+}
