@@ -125,7 +125,10 @@ impl State {
         let StoredVersion { id, version, .. } = stored;
         let inherited = stored.md5.and_then(|it| BASE64_STANDARD.decode(it).ok());
         let inherited = inherited.and_then(|it| Uuid::from_slice(&it).ok());
+        // An instance of version 0.5.0 copies a text without its GUID.
+        let is_copy = (self.definition(id)).is_some_and(|it| it.text == stored.definition.text);
         if inherited.is_none()
+            && !is_copy
             && let Some(text) = stored.definition.upgraded_text()
         {
             stored.definition.text = text;
@@ -137,7 +140,7 @@ impl State {
             let fingerprint = |it| self.parse(it).ok().map(|it| it.fingerprint());
             let is_same = known.text == stored.definition.text
                 || fingerprint(known).is_some_and(|it| fingerprint(&stored.definition) == Some(it));
-            if !is_same {
+            if !is_same || !known.has_type_and_references_of(&stored.definition) {
                 self.rivals.insert_mut(key, id);
                 bail!("its id {id} belongs to another schema");
             }
@@ -314,11 +317,7 @@ impl State {
         definition: &Definition,
         fingerprint: Fingerprint,
     ) -> bool {
-        let has_references = |own: &Arc<Definition>| {
-            own.references.len() == definition.references.len()
-                && (own.references.iter()).all(|it| definition.references.contains(it))
-        };
-        self.definition(id).is_some_and(has_references)
+        (self.definition(id)).is_some_and(|it| it.has_type_and_references_of(definition))
             && self.is_same_apart_from_references(id, definition, fingerprint)
     }
 

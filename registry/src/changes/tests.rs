@@ -118,6 +118,9 @@ fn an_id_keeps_its_first_schema() {
     let rival = Key::of_version("c", 1).to_bytes();
     registry.state.apply(&rival, None).unwrap();
     assert!(delete_subject(&registry.state, "a", false).is_ok());
+
+    let json = br#"{"subject":"c","version":1,"id":1,"schema":"\"int\"","schemaType":"JSON"}"#;
+    assert!(registry.state.apply(&rival, Some(json)).is_err());
 }
 
 #[test]
@@ -125,11 +128,13 @@ fn only_a_protobuf_text_of_an_earlier_release_is_converted() {
     let mut registry = Registry::default();
     let mut body = json!({"schema": EVENT, "schemaType": "PROTOBUF"});
     registry.register_body("new", body.clone()).unwrap();
-    body["subject"] = "old".into();
-    body["version"] = 1.into();
-    body["id"] = 2.into();
-    let key = Key::of_version("old", 1).to_bytes();
-    registry.compacted.insert(key, body.to_string().into());
+    for (subject, id) in [("old", 2), ("old-copy", 1)] {
+        body["subject"] = subject.into();
+        body["version"] = 1.into();
+        body["id"] = id.into();
+        let key = Key::of_version(subject, 1).to_bytes();
+        registry.compacted.insert(key, body.to_string().into());
+    }
     registry.restart();
     let text = |id| &registry.state.definition(id).unwrap().text;
     assert_eq!(text(1), EVENT);

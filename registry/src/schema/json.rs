@@ -81,7 +81,7 @@ fn pointer_of(dependency: usize) -> String {
 struct Scope<'a> {
     /// Where that schema goes in the combined document.
     pointer: &'a str,
-    /// The names and indexes of its own references, which come first, and of all others.
+    /// The names and indexes of itself and its references, which come first, and of all others.
     names: [Vec<(&'a str, usize)>; 2],
 }
 
@@ -89,7 +89,8 @@ impl<'a> Scope<'a> {
     fn new(pointer: &'a str, schema: &Definition, dependencies: &'a [Dependency]) -> Scope<'a> {
         let mut names = [Vec::new(), Vec::new()];
         for (index, dependency) in dependencies.iter().enumerate() {
-            let is_other = !dependency.is_among(&schema.references);
+            let is_itself = std::ptr::eq(schema, &*dependency.definition);
+            let is_other = !is_itself && !dependency.is_among(&schema.references);
             names[usize::from(is_other)].push((dependency.name.as_str(), index));
         }
         Scope { pointer, names }

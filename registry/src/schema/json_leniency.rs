@@ -51,14 +51,15 @@ pub(super) fn relax(schema: &mut Value) {
             true
         }
         ("pattern", Value::String(pattern)) => {
-            *pattern = escape_hyphens(pattern);
-            if let Some(rest) = pattern.strip_prefix("(?i)") {
-                *pattern = format!("(?i:{rest})");
-            }
+            *pattern = relax_pattern(pattern);
             true
         }
         (key, Value::Object(schemas)) if SCHEMA_MAPS.contains(&key) => {
             schemas.values_mut().for_each(relax);
+            if key == "patternProperties" {
+                let old = std::mem::take(schemas).into_iter();
+                schemas.extend(old.map(|(pattern, it)| (relax_pattern(&pattern), it)));
+            }
             true
         }
         (key, member) => {
@@ -73,6 +74,14 @@ pub(super) fn relax(schema: &mut Value) {
 fn remove_repeats(items: &mut Vec<Value>) {
     let mut seen = HashSet::new();
     items.retain(|it| seen.insert(it.clone()));
+}
+
+fn relax_pattern(pattern: &str) -> String {
+    let pattern = escape_hyphens(pattern);
+    match pattern.strip_prefix("(?i)") {
+        Some(rest) => format!("(?i:{rest})"),
+        None => pattern,
+    }
 }
 
 /// In `[\w-.]`, the hyphen stands for itself, because no range begins at a class.

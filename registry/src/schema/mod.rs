@@ -74,6 +74,12 @@ impl Definition {
         is_protobuf.then(|| protobuf::write_out_printed(&self.text))?
     }
 
+    pub(crate) fn has_type_and_references_of(&self, other: &Definition) -> bool {
+        self.schema_type == other.schema_type
+            && self.references.len() == other.references.len()
+            && (self.references.iter()).all(|it| other.references.contains(it))
+    }
+
     /// The text, if it is a Protobuf descriptor and not source.
     pub(crate) fn as_descriptor(&self) -> Option<String> {
         let is_protobuf = self.schema_type == SchemaType::Protobuf;

@@ -120,6 +120,7 @@ fn the_text_of_a_descriptor_declares_the_map_entries_that_its_records_count() {
     for (printed, by_hand) in [("> ", ">  "), ("\n  ", "\n    "), (";\n", ";\n\n")] {
         assert_eq!(upgrade(&EVENT.replace(printed, by_hand)), None);
     }
+    assert!(upgrade(&EVENT.replace("tags = 1", "tags = 1 [(rule) = {  }]")).is_some());
     let upgraded = parse(SchemaType::Protobuf, &upgrade(EVENT).unwrap());
     assert_eq!(upgraded.fingerprint(), sent.fingerprint());
     assert_eq!(upgraded.decode(&nested_event(1)).unwrap(), r#"{"paid":7}"#);
@@ -431,11 +432,15 @@ fn an_avro_schema_is_stored_without_its_comments() {
 
 #[test]
 fn a_relative_json_reference_is_that_of_its_own_schema() {
+    let id = |kind: &str| {
+        let own = json!({"$ref": "id.json#/definitions/id"});
+        json!({"allOf": [own], "definitions": {"id": {"type": kind}}})
+    };
     let event = |name: &str| json!({"properties": {name: {"$ref": "id.json"}}});
     let both = json!({"allOf": [{"$ref": "billing.json"}, {"$ref": "shop.json"}]});
     let texts: [(Value, &[_]); 5] = [
-        (json!({"type": "integer"}), &[]),
-        (json!({"type": "string"}), &[]),
+        (id("integer"), &[]),
+        (id("string"), &[]),
         (event("bill"), &[("id.json", 0)]),
         (event("order"), &[("id.json", 1)]),
         (both, &[("billing.json", 2), ("shop.json", 3)]),
@@ -460,6 +465,11 @@ fn json_schemas_that_only_java_accepts_keep_their_meaning() {
         (json!({"pattern": r"^[\w-.]+$"}), r#""a-.""#, r#""a,""#),
         (json!({"pattern": r"^[\\d-f]$"}), r#""e""#, r#""-""#),
         (json!({"pattern": "(?i)^eur$"}), r#""EUR""#, r#""USD""#),
+        (
+            json!({"patternProperties": {r"^[\w-.]+$": false}}),
+            r#"{"a,":1}"#,
+            r#"{"a-":1}"#,
+        ),
         (json!({"format": "date"}), r#""2026-01-31""#, r#""soon""#),
         (json!({"required": ["a", "a"]}), r#"{"a":1}"#, "{}"),
         (
@@ -482,4 +492,19 @@ fn json_schemas_that_only_java_accepts_keep_their_meaning() {
         };
         assert!(accepts(valid) && !accepts(invalid), "{text}");
     }
+}
+
+#[test]
+fn a_descriptor_brings_no_text_to_the_parser() {
+    use base64::prelude::{BASE64_STANDARD, Engine};
+    use prost_reflect::prost::Message;
+    let source = "message A { optional int32 n = 1 [deprecated = true]; }";
+    let file = protox::file::File::from_source("a.proto", source).unwrap();
+    let definition = Definition {
+        schema_type: SchemaType::Protobuf,
+        text: BASE64_STANDARD.encode(file.file_descriptor_proto().encode_to_vec()),
+        ..Definition::default()
+    };
+    let error = Schema::parse(&definition, &mut |_| bail!("it has no references")).err();
+    assert!(error.unwrap().to_string().contains("uninterpreted option"));
 }

@@ -62,7 +62,8 @@ fn has_printed_layout(text: &str) -> bool {
         let is_indented = line.len() - statement.len() == 2 * depth;
         depth += usize::from(statement.ends_with(" {"));
         let code = statement.split('"').next().unwrap_or_default();
-        let is_plain = !code.contains("  ") && !code.contains(['/', '\t']);
+        // An option's value may be an empty message.
+        let is_plain = !code.replace("{  }", "").contains("  ") && !code.contains(['/', '\t']);
         is_indented && is_plain && (statement == "}" || statement.ends_with([';', '{']))
     };
     text.ends_with('\n') && text.split_terminator('\n').all(is_printed)

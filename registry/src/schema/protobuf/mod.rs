@@ -126,7 +126,12 @@ impl Protobuf {
         nesting::check(text)?;
         let descriptor = descriptor_bytes(text);
         let own = match &descriptor {
-            Some(bytes) => File::decode_file_descriptor_proto(bytes.as_slice())?,
+            Some(bytes) => {
+                let file = File::decode_file_descriptor_proto(bytes.as_slice())?;
+                let descriptor = file.file_descriptor_proto();
+                nesting::check_descriptor(&ReflectMessage::transcode_to_dynamic(descriptor))?;
+                file
+            }
             None => parse_source(OWN_NAME, text).map_err(|error| {
                 let is_edition = text
                     .lines()

@@ -3,6 +3,7 @@
 
 use crate::schema::NESTING_MAX;
 use anyhow::{Result, ensure};
+use prost_reflect::{DynamicMessage, Value};
 
 pub(super) fn check(text: &str) -> Result<()> {
     let mut brackets = 0_usize;
@@ -28,6 +29,19 @@ pub(super) fn check(text: &str) -> Result<()> {
             brackets.max(dots) <= NESTING_MAX,
             "it is nested more than {NESTING_MAX} levels deep"
         );
+    }
+    Ok(())
+}
+
+/// For a descriptor, whose uninterpreted options would go through the parser. Compilers leave none.
+pub(super) fn check_descriptor(message: &DynamicMessage) -> Result<()> {
+    for (field, value) in message.fields() {
+        ensure!(
+            field.name() != "uninterpreted_option",
+            "the descriptor has an uninterpreted option"
+        );
+        let values = value.as_list().unwrap_or(std::slice::from_ref(value));
+        (values.iter().filter_map(Value::as_message)).try_for_each(check_descriptor)?;
     }
     Ok(())
 }
