@@ -55,6 +55,11 @@ class Api:
     def get(self, path: str) -> Any:
         return self.call("GET", path)
 
+    def get_without_guids(self, path: str) -> Any:
+        """As Karapace and version 0.5.0 respond."""
+        text = json.dumps(self.get(path))
+        return json.loads(text, object_hook=lambda members: {name: it for name, it in members.items() if name != "guid"})
+
     def refusal(self, method: str, path: str, body: Any = None) -> Refused:
         try:
             response = self.call(method, path, body)

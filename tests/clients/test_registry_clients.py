@@ -130,9 +130,9 @@ def test_the_schema_command(flags, topic, tmp_path):
     (first := tmp_path / "first.avsc").write_text(text, encoding="utf-16", newline="\r\n")
     (second := tmp_path / "second.avsc").write_text(json.dumps(record("Saved", {"name": "note", "type": "string"})))
     created = run("create", topic, first)
-    stored = {"schema": text, "guid": str(uuid.UUID(hashlib.md5(text.encode()).hexdigest()))}
-    assert run("get", topic) == created | stored
-    assert run("get", "--id", created["id"]) == stored
+    guid = str(uuid.UUID(hashlib.md5(text.encode()).hexdigest()))
+    assert run("get", topic) == created | {"schema": text, "guid": guid}
+    assert run("get", "--id", created["id"]) == {"schema": text}
     assert created | {"type": "AVRO"} in run("list")
 
     checked = millrace_command.run("schema", "check", topic, second, *flags)

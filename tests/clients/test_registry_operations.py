@@ -70,19 +70,13 @@ def test_no_id_is_lost_or_reused_through_kills(tmp_path):
             assert names.items() <= stored.items()
 
 
-def without_guid(members):
-    return {name: value for name, value in members.items() if name != "guid"}
-
-
 def test_a_topic_that_karapace_wrote_opens_with_the_same_ids(tmp_path):
     with running_cluster(controllers=1) as cluster:
         create_topic(cluster.bootstrap, "_schemas", cleanup_policy="compact")
         records = [Record(value and value.encode(), key.encode()) for key, value in KARAPACE["records"]]
         Confluent().produce(cluster.bootstrap, "_schemas", records)
         with serving(cluster.bootstrap, tmp_path / "log") as api:
-            # Karapace has no GUIDs.
-            responses = {path: json.loads(api.exchange("GET", path)[1], object_hook=without_guid) for path in KARAPACE["responses"]}
-            assert responses == KARAPACE["responses"]
+            assert {path: api.get_without_guids(path) for path in KARAPACE["responses"]} == KARAPACE["responses"]
             for subject, body, schema_id in KARAPACE["registrations"]:
                 assert api.call("POST", f"/subjects/{subject}/versions", body)["id"] == schema_id
             assert api.register("new", record("New")) == KARAPACE["highest_id"] + 1

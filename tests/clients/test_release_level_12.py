@@ -86,7 +86,7 @@ def check_schemas(cluster):
     expected = cluster.expected["schemas"]
     with registries.serving(cluster.bootstrap, cluster.data / "registry.log") as registry:
         for path, response in expected["responses"].items():
-            assert registry.get(path) == response, path
+            assert registry.get_without_guids(path) == response, path
         decoded = cluster.succeed("topic", "consume", "orders", "--decode", "--until-end", "--registry", registry.url)
         assert list(map(json.loads, decoded.splitlines())) == expected["orders"]
         assert registry.register("added-value", registries.record("Added")) > expected["last_id"]
