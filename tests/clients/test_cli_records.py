@@ -204,7 +204,8 @@ def test_a_recreated_topic_ends_a_named_consumer_and_restarts_a_pattern(topic, f
     with consuming(topic) as named, consuming(topic, "--regex", *([flag, topic] if flag else [])) as matching:
         assert (named.stdout.readline(), matching.stdout.readline()) == (b"old\n", b"old\n")
         if flag:
-            wait_until(lambda: result("group", "describe", topic)["total_lag"] == 0, "the commit")
+            # The total lag is 0 before the first commit too, and a late commit would reach the new topic.
+            wait_until(lambda: [it["lag"] for it in result("group", "describe", topic)["partitions"]] == [0], "the commit")
         for consumer in (named, matching):
             consumer.send_signal(signal.SIGSTOP)
         output("topic", "delete", topic)
