@@ -1,8 +1,8 @@
 //! What an operator may have done to the members of a group: one taken in, taken out, moved, or made the leader.
 //!
 //! The group's leader does it, in steps that may each be repeated, so that whoever asks can ask again until all is done. Each group
-//! is changed by itself. A change that would leave voters of which no majority answers is refused, since nothing could be
-//! committed after it.
+//! is changed by itself. A change that would leave voters of which no majority answers is not made, since nothing
+//! could be committed after it: a removal is refused, and an addition waits.
 
 use super::{members, plan, take};
 use crate::config::is_address;

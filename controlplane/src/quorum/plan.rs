@@ -109,7 +109,9 @@ pub fn admit(members: &Members, found: u64, address: &str) -> Plan {
     }
     let others = members.voters.iter().copied();
     let others = others.filter(|one| node_of(*one) != id);
-    members.vote(others.chain([found]).collect())
+    // A controller that has just started, or a busy one, may miss the short time to answer.
+    let vote = members.vote(others.chain([found]).collect());
+    Ok(vote.unwrap_or_else(Step::Wait))
 }
 
 /// Takes a node out, or only one disk of it.

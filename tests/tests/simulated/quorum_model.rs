@@ -466,3 +466,25 @@ fn nothing_acknowledged_is_forgotten_whoever_joins_leaves_or_loses_its_disk() {
         }
     });
 }
+
+#[test]
+fn a_new_disk_waits_for_voters_that_are_slow_to_answer() {
+    let [lost, leader, slow] = [1, 2, 3].map(|id| member(id, 1));
+    let new = member(1, 2);
+    let all = [lost, leader, slow, new];
+    let mut members = Members {
+        leader,
+        voters: BTreeSet::from([lost, leader, slow]),
+        addresses: all.map(|it| (it, address(node_of(it)))).into(),
+        heard: BTreeSet::from([leader]),
+        lag: all.map(|it| (it, 0)).into(),
+    };
+    let step = plan::add(&members, new, &address(1));
+    assert!(matches!(step, Ok(Step::Wait(why)) if why.contains("no majority")));
+    members.heard.insert(slow);
+    let voters = BTreeSet::from([new, leader, slow]);
+    assert_eq!(
+        plan::add(&members, new, &address(1)),
+        Ok(Step::Vote(voters))
+    );
+}
