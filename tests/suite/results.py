@@ -13,6 +13,7 @@ from phase import clock
 
 DURATIONS = Path(__file__).parents[1] / "clients/durations.json"
 SLOWEST = 20
+FAILED_SEED = re.compile(r"failed at seed \d+; again: .*")
 RUNNER_SUMMARY = re.compile(r"^(?: +Summary \[.*|=+ .* in [\d.]+s.* =+)$", re.MULTILINE)
 
 
@@ -24,6 +25,7 @@ class Case:
     seconds: float
     failed: bool
     skip_reason: str | None
+    repetition: str | None
 
     def __str__(self) -> str:
         return f"{self.phase}: {self.module} {self.name}"
@@ -39,6 +41,7 @@ def read_cases(report: Path) -> list[Case]:
             seconds=float(case.get("time", 0)),
             failed=any(child.tag in ("failure", "error") for child in case),
             skip_reason=next((skip.get("message", "") for skip in case.iter("skipped")), None),
+            repetition=next(iter(FAILED_SEED.findall("".join(case.itertext()))), None),
         )
         for case in ElementTree.parse(report).iter("testcase")
     ]
@@ -67,6 +70,7 @@ def summarize(results: Path, seconds: int) -> None:
     section(f"Skipped tests: {reasons.total()}", (f"{count:7}  {reason}" for reason, count in reasons.most_common()))
     section("Failed phases", (phase["name"] for phase in phases if not phase["passed"]))
     section("Failed tests", (f"FAILED {case}" for case in cases if case.failed))
+    section("Failed seeds", (case.repetition for case in cases if case.failed and case.repetition))
 
     logs = ((results / f"{phase['name']}.log").read_text(errors="replace") for phase in phases)
     section("Results", (line for log in logs for line in RUNNER_SUMMARY.findall(log)[-1:]))

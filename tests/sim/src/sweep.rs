@@ -4,6 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
 
 const SEEDS: &str = "MILLRACE_SEEDS";
+const FIRST_SEED: &str = "MILLRACE_FIRST_SEED";
 
 /// Runs the test for seeds from 0 on, `usual` of them or those that MILLRACE_SEEDS names: so many, or a range such as `17..18`.
 pub fn for_each_seed(usual: u64, run: impl Fn(u64)) {
@@ -11,9 +12,12 @@ pub fn for_each_seed(usual: u64, run: impl Fn(u64)) {
 }
 
 /// Runs the test for `usual` seeds that are others each time, or those that MILLRACE_SEEDS names.
+/// `scripts/test` chooses the first by the commit, so that a failed run can be repeated.
 pub fn for_new_seeds(usual: u64, run: impl Fn(u64)) {
     // The standard library has its keys from the system.
-    let first = u64::from(RandomState::new().hash_one(SEEDS) as u32);
+    let random = || u64::from(RandomState::new().hash_one(SEEDS) as u32);
+    let chosen = std::env::var(FIRST_SEED).ok();
+    let first = chosen.map_or_else(random, |it| it.parse().expect("a seed should be a number"));
     for_seeds(first..first + usual, run);
 }
 
