@@ -65,7 +65,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
             let form = admin::form(args.json);
             controlplane::operator::dump(&args.path, form, &mut std::io::stdout().lock())?;
         }
-        Command::Status(ask) => return admin::status(ask, true).await,
+        Command::Status(ask) => return admin::status(ask, true, None).await,
         Command::Configs(args) => return admin::configs(args.command, args.ask).await,
         Command::User(command) => return admin::user(command).await,
     }

@@ -11,15 +11,20 @@ const DECODER_BUFFER_BYTES: usize = 256 << 10;
 
 /// `-` is stdin. Errors name the file.
 pub(crate) fn parse_file<T>(path: &Path, parse: impl FnOnce(&str) -> Result<T>) -> Result<T> {
-    let (text, name) = match path == Path::new("-") {
-        true => (read_text(stdin()), "stdin".to_owned()),
-        false => (
-            File::open(path).map_err(Into::into).and_then(read_text),
-            path.display().to_string(),
-        ),
+    parse_bytes(path, |bytes| {
+        parse(str::from_utf8(bytes).context("it is not UTF-8 text")?)
+    })
+}
+
+/// As [`parse_file`], for a format in which not all text must be UTF-8.
+pub(crate) fn parse_bytes<T>(path: &Path, parse: impl FnOnce(&[u8]) -> Result<T>) -> Result<T> {
+    let (bytes, name) = if path == Path::new("-") {
+        (read(stdin()), "stdin".to_owned())
+    } else {
+        let file = File::open(path).map_err(Into::into);
+        (file.and_then(read), path.display().to_string())
     };
-    text.and_then(|it| parse(&it))
-        .with_context(|| format!("cannot import {name}"))
+    (bytes.and_then(|it| parse(&it))).with_context(|| format!("cannot import {name}"))
 }
 
 /// Removes a byte order mark, and converts UTF-16 that has one to UTF-8. Other bytes pass unchanged.
@@ -31,7 +36,7 @@ pub(crate) fn decode_text(reader: impl Read) -> impl Read {
     decoder.expect("the buffer should hold a character")
 }
 
-fn read_text(reader: impl Read) -> Result<String> {
+fn read(reader: impl Read) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let length = decode_text(reader)
         .take(FILE_BYTES_MAX)
@@ -41,5 +46,5 @@ fn read_text(reader: impl Read) -> Result<String> {
         "it is larger than {} MiB",
         FILE_BYTES_MAX >> 20
     );
-    String::from_utf8(bytes).context("it is not UTF-8 text")
+    Ok(bytes)
 }

@@ -300,9 +300,9 @@ fn create(options: &Create) -> Result<()> {
         profile.set("controllers", text);
     }
     if let Some(text) = &options.registry_url {
-        let url = crate::schema::parse_url(text).context("--registry")?;
+        let urls = crate::schema::parse_urls(text).context("--registry")?;
         ensure!(
-            url.password().is_none(),
+            urls.iter().all(|it| it.password().is_none()),
             "a profile holds no password; use --command-config"
         );
         profile.set(REGISTRY, text);

@@ -93,7 +93,7 @@ enum Command {
 }
 
 pub fn main() -> ExitCode {
-    if let Some(status) = registry::schema::run_if_helper() {
+    if let Some(status) = registry::schema::run_if_worker() {
         return status;
     }
     crate::server_args::read_later_level();

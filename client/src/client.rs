@@ -79,7 +79,7 @@ impl Client {
     }
 
     /// The address of a reachable broker. The error names every address that was tried.
-    pub(crate) async fn any_broker(&mut self) -> Result<String> {
+    pub async fn any_broker(&mut self) -> Result<String> {
         let mut addresses = self.addresses.clone();
         addresses.sort_by_key(|address| !self.connections.get_mut().contains_key(address));
         let mut failure: Option<anyhow::Error> = None;

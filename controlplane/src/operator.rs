@@ -55,7 +55,7 @@ pub use table::Table;
 pub use time::{describe_gap, format_time, parse_past_time, parse_restore_time, parse_time};
 pub use topic_restore::{RestoreTarget, TimeRestoreRequest, cancel_replacement, restore_topic_at};
 pub use topics::describe_topic;
-pub use users::{create_first_user, create_user, delete_user, list_users};
+pub use users::{create_first_user, create_service_user, create_user, delete_user, list_users};
 pub use verdict::{Health, PartitionState, Replication};
 
 use answers::{Answers, print};

@@ -388,3 +388,20 @@ groups:
         annotations:
           summary: "A mirror's source got records after its topic was promoted."
           runbook: docs/troubleshooting.md#millracemirrorlatewrites
+  - name: millrace-registry
+    rules:
+      # An instance that has not run for a week is not expected to.
+      - alert: MillraceRegistryDown
+        expr: up{job="millrace-registry"} == 0 and max_over_time(up{job="millrace-registry"}[7d]) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The schema registry {{ $labels.instance }} does not respond to scrapes."
+          runbook: docs/troubleshooting.md#millraceregistrydown
+      - alert: MillraceRegistryCannotRead
+        expr: millrace_registry_topic_readable == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "The schema registry {{ $labels.instance }} cannot read the topic _schemas."
+          runbook: docs/troubleshooting.md#millraceregistrycannotread

@@ -586,3 +586,26 @@ tests:
       - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MillraceMirrorLateWrites",cluster="bad"}', value: 1}]
+  - name: MillraceRegistryDown
+    interval: 1m
+    input_series:
+      - {series: 'up{job="millrace-registry",cluster="bad",instance="1"}', values: 1 0x30}
+      - {series: 'up{job="millrace-registry",cluster="good",instance="2"}', values: 1x30}
+      - {series: 'up{job="millrace-registry",cluster="good",instance="3"}', values: 0x30}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: MillraceRegistryDown, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceRegistryDown",cluster="bad"}', value: 1}]
+  - name: MillraceRegistryCannotRead
+    interval: 1m
+    input_series:
+      - {series: 'millrace_registry_topic_readable{cluster="bad",instance="1"}', values: 0x30}
+      - {series: 'millrace_registry_topic_readable{cluster="good",instance="2"}', values: 1x30}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: MillraceRegistryCannotRead, exp_alerts: []}
+    promql_expr_test:
+      - expr: count by (alertname, cluster) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="MillraceRegistryCannotRead",cluster="bad"}', value: 1}]

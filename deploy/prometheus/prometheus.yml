@@ -41,3 +41,9 @@ scrape_configs:
         regex: *exporter
         target_label: kubernetes_pod_name
         replacement: "${1}-kafka-exporter"
+
+  - job_name: millrace-registry
+    static_configs:
+      - targets: ["millrace-1.example.com:8081", "millrace-2.example.com:8081", "millrace-3.example.com:8081"]
+        labels:
+          cluster: millrace

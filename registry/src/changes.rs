@@ -2,17 +2,14 @@
 
 use crate::error::{Code, Outcome, require};
 use crate::record::{Config, Key, KeyType, Mode, Record, StoredVersion};
-use crate::schema::{Definition, SCHEMA_BYTES_MAX, Schema};
+use crate::schema::worker::{self, Interruption};
+use crate::schema::{Definition, Fingerprint, SCHEMA_BYTES_MAX};
 use crate::state::{State, Version};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use kafka_client::clock;
 use serde_json::{Value, json};
-use std::time::Duration;
 
 /// A subject's versions are deleted in one transaction, and a transitive level compares them all.
 const VERSIONS_MAX: usize = 10_000;
-/// No comparison with another version begins after this. Each has limits of its own.
-const CHECK_TIME_MAX: Duration = Duration::from_secs(3);
 
 pub(crate) struct Plan {
     /// Empty if the state is already as requested.
@@ -29,7 +26,7 @@ pub(crate) struct Registration {
 /// A schema from a request, in the form in which it would be stored.
 pub(crate) struct Candidate {
     definition: Definition,
-    schema: Schema,
+    fingerprint: Fingerprint,
 }
 
 impl Candidate {
@@ -44,14 +41,16 @@ impl Candidate {
             let latest = state.version(&reference.subject, None, false);
             reference.version = latest.map_or(-1, |it| it.number);
         }
-        let parsed = state.parse(&definition);
         let invalid = |error| Code::InvalidSchema.error(format!("Invalid schema: {error:#}"));
-        let schema = parsed.map_err(invalid)?;
-        if let Some(source) = schema.text_to_store() {
-            source.clone_into(&mut definition.text);
+        let summary = state.summarize(&definition)?.map_err(invalid)?;
+        if let Some(text) = summary.text_to_store {
+            definition.text = text;
             check_size(&definition)?;
         }
-        Ok(Candidate { definition, schema })
+        Ok(Candidate {
+            definition,
+            fingerprint: summary.fingerprint,
+        })
     }
 
     /// Against one version, or else against those that the subject's level names.
@@ -60,45 +59,69 @@ impl Candidate {
         state: &State,
         subject: &str,
         only: Option<Version>,
-    ) -> Vec<String> {
+    ) -> Outcome<Vec<String>> {
         let level = state.level(Some(subject));
-        if !level.is_backward() && !level.is_forward() {
-            return Vec::new();
-        }
         let live = state.versions_of(subject).rev().filter(|it| !it.is_deleted);
         let count = if level.is_transitive() { usize::MAX } else { 1 };
-        let deadline = clock::now() + CHECK_TIME_MAX;
+        let compare = |reader: &Definition, writer: &Definition| match (
+            state.source(reader),
+            state.source(writer),
+        ) {
+            (Ok(reader), Ok(writer)) => worker::compare(reader, writer),
+            (Err(error), _) | (_, Err(error)) => Ok(Err(error)),
+        };
         for version in only.map_or_else(|| live.take(count).collect(), |it| vec![it]) {
             let number = version.number;
-            if clock::now() > deadline {
-                return vec![format!(
-                    "the time has run out at version {number}; delete old versions, or choose a level that is not transitive (UNDECIDED)"
-                )];
-            }
-            let old = match state.parse(state.definition_of(version)) {
-                Ok(old) => old,
-                Err(error) => {
-                    return vec![format!(
-                        "compatibility cannot be decided, because version {number} is invalid: {error:#}"
-                    )];
-                }
-            };
+            let old = state.definition_of(version);
+            let new = &self.definition;
+            let directions = [
+                (
+                    level.is_backward(),
+                    new,
+                    old,
+                    format!("as the reader of version {number}"),
+                ),
+                (
+                    level.is_forward(),
+                    old,
+                    new,
+                    format!("with version {number} as the reader"),
+                ),
+            ];
             let mut problems = Vec::new();
-            if level.is_backward() {
-                let found = self.schema.problems_reading(&old).into_iter();
-                problems.extend(found.map(|it| format!("as the reader of version {number}: {it}")));
-            }
-            if level.is_forward() {
-                let found = old.problems_reading(&self.schema).into_iter();
-                problems
-                    .extend(found.map(|it| format!("with version {number} as the reader: {it}")));
+            for (_, reader, writer, role) in directions.into_iter().filter(|it| it.0) {
+                match compare(reader, writer) {
+                    Ok(Ok(found)) => problems.extend(found.iter().map(|it| format!("{role}: {it}"))),
+                    Ok(Err(error)) => {
+                        return Ok(vec![format!(
+                            "compatibility cannot be decided, because version {number} is invalid: {error:#}"
+                        )]);
+                    }
+                    Err(Interruption::OutOfTime) => problems.push(format!(
+                        "the time has run out at version {number}; delete old versions, or choose a level that is not transitive (UNDECIDED)"
+                    )),
+                    Err(failure) => return Err(failure.into()),
+                }
             }
             if !problems.is_empty() {
-                return problems;
+                problems.dedup();
+                return Ok(problems);
             }
         }
-        Vec::new()
+        Ok(Vec::new())
     }
+}
+
+fn first_where<T: Copy>(
+    items: impl Iterator<Item = T>,
+    is_wanted: impl Fn(T) -> Outcome<bool>,
+) -> Outcome<Option<T>> {
+    for item in items {
+        if is_wanted(item)? {
+            return Ok(Some(item));
+        }
+    }
+    Ok(None)
 }
 
 /// The newest version with this text, which need not parse.
@@ -145,14 +168,35 @@ pub(crate) fn find(
     if versions().next().is_none() {
         return Ok(None);
     }
-    let Candidate { definition, schema } = Candidate::new(state, definition)?;
-    let fingerprint = schema.fingerprint();
-    let same = versions().rfind(|it| state.is_same(it.id, &definition, fingerprint));
+    let Candidate {
+        definition,
+        fingerprint,
+    } = Candidate::new(state, definition)?;
+    let is_same = |it: Version| state.is_same(it.id, &definition, fingerprint);
+    let same = first_where(versions().rev(), is_same)?;
     if same.is_some() || !definition.references.is_empty() {
         return Ok(same);
     }
     // A generated class has its schema with the references written out.
-    Ok(versions().rfind(|it| state.is_same_apart_from_references(it.id, &definition, fingerprint)))
+    first_where(versions().rev(), |it| {
+        state.is_same_apart_from_references(it.id, &definition, fingerprint)
+    })
+}
+
+/// The response to a registration whose schema the subject has, in any spelling. Serializers
+/// register at every start, which must work in every mode.
+pub(crate) fn repeat(
+    state: &State,
+    subject: &str,
+    request: &Registration,
+) -> Outcome<Option<Value>> {
+    let inherited = with_inherited(state, subject, &request.definition);
+    let mut known = find(state, subject, &inherited, false)?;
+    if known.is_none() && inherited != request.definition {
+        known = find(state, subject, &request.definition, false)?;
+    }
+    let known = known.filter(|known| request.id.is_none_or(|it| it == known.id));
+    Ok(known.map(|it| version_json(state, subject, it, state.definition_of(it))))
 }
 
 fn check_size(definition: &Definition) -> Outcome<()> {
@@ -238,18 +282,13 @@ pub(crate) fn register(state: &State, subject: &str, request: &Registration) -> 
     {
         return import(state, subject, request, id);
     }
-    let inherited = with_inherited(state, subject, &request.definition);
-    // Serializers register at every start, which must work in every mode.
-    let mut known = find(state, subject, &inherited, false)?;
-    if known.is_none() && inherited != request.definition {
-        known = find(state, subject, &request.definition, false)?;
-    }
-    if let Some(known) = known.filter(|known| request.id.is_none_or(|it| it == known.id)) {
+    if let Some(response) = repeat(state, subject, request)? {
         return Ok(Plan {
             records: Vec::new(),
-            response: version_json(state, subject, known, state.definition_of(known)),
+            response,
         });
     }
+    let inherited = with_inherited(state, subject, &request.definition);
     let mut candidate = Candidate::new(state, &inherited)?;
     check_supported(state, None)?;
     check_supported(state, Some(subject))?;
@@ -281,23 +320,22 @@ pub(crate) fn register(state: &State, subject: &str, request: &Registration) -> 
         InvalidSchema,
         "The next version of {subject} is {number}."
     );
-    let problems = candidate.problems(state, subject, None).join("; ");
+    let problems = candidate.problems(state, subject, None)?.join("; ");
     require!(
         problems.is_empty(),
         Incompatible,
         "Schema being registered is incompatible with an earlier schema for subject \"{subject}\" at the level {}: {problems}",
         json!(state.level(Some(subject)))
     );
-    let fingerprint = candidate.schema.fingerprint();
     let latest = state.version(subject, None, false);
     let is_numbered = latest.is_ok_and(|it| state.definition_of(it).contract.version().is_some());
     candidate.definition.contract.prepare(number, is_numbered);
     let definition = &candidate.definition;
     let has_contract = |it: &Definition| it.contract == definition.contract;
-    let known = state.ids().find(|id| {
-        state.is_same(*id, definition, fingerprint)
-            && state.definition(*id).is_some_and(|it| has_contract(it))
-    });
+    let known = first_where(state.ids_like(definition), |id| {
+        Ok(state.definition(id).is_some_and(|it| has_contract(it))
+            && state.is_same(id, definition, candidate.fingerprint)?)
+    })?;
     let id = known.or(state.highest_id.checked_add(1));
     let version = Version {
         number,
@@ -315,13 +353,16 @@ pub(crate) fn register(state: &State, subject: &str, request: &Registration) -> 
 /// It also takes a schema that only the other registry can parse, because records have its id.
 fn import(state: &State, subject: &str, request: &Registration, id: i32) -> Outcome<Plan> {
     check_size(&request.definition)?;
-    let candidate = Candidate::new(state, &request.definition).ok();
+    let candidate = match Candidate::new(state, &request.definition) {
+        Err(error) if error.code == Code::Busy => return Err(error),
+        candidate => candidate.ok(),
+    };
     let mut definition = candidate
         .as_ref()
         .map_or(&request.definition, |it| &it.definition);
     if let Some(known) = state.definition(id) {
-        let is_same = |it: &Candidate| state.is_same(id, definition, it.schema.fingerprint());
-        let is_same = **known == *definition || candidate.as_ref().is_some_and(is_same);
+        let is_same = |it: &Candidate| state.is_same(id, definition, it.fingerprint);
+        let is_same = **known == *definition || candidate.as_ref().map_or(Ok(false), is_same)?;
         require!(
             is_same,
             NotPermitted,

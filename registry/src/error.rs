@@ -1,5 +1,6 @@
 //! The error codes of Confluent's REST API.
 
+use crate::schema::worker::Interruption;
 use axum::http::StatusCode;
 use std::fmt::Display;
 
@@ -63,6 +64,19 @@ impl Code {
         let code = self as u16;
         let status = if code < 1_000 { code } else { code / 100 };
         StatusCode::from_u16(status).expect("every code should begin with a status")
+    }
+}
+
+impl From<Interruption> for ApiError {
+    fn from(interruption: Interruption) -> ApiError {
+        match interruption {
+            // What was learned about stored schemas is kept, so another attempt gets further.
+            Interruption::OutOfTime => Code::Busy.error("The time has run out. Try again."),
+            Interruption::Failed(error) => {
+                tracing::warn!(error = format!("{error:#}"), "cannot examine a schema");
+                Code::Busy.error(format!("Cannot examine the schema: {error:#}"))
+            }
+        }
     }
 }
 

@@ -2,16 +2,15 @@
 
 use crate::access::Authenticator;
 use crate::api::{self, Registry};
-use crate::schema::STACK_BYTES;
 pub use crate::store::Cluster;
 use crate::store::Store;
 use anyhow::{Context, Result};
-use axum::Router;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 use process_support::process::ProcessCollector;
-use process_support::scrapers::{self, Family, Protection, Scrape};
+use process_support::scrapers::{self, Family, HttpClient, Protection, Scrape};
 use prometheus::{IntCounterVec, Opts, TextEncoder};
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -67,7 +66,7 @@ pub fn run(options: Options) -> Result<()> {
     let registry = Arc::new(Registry::new(
         store,
         Authenticator::new(cluster),
-        threads + 1,
+        threads,
         responses,
     ));
     let shared = registry.store.shared.clone();
@@ -83,8 +82,11 @@ pub fn run(options: Options) -> Result<()> {
     };
     let has_token = protection.token.is_some();
     let own = registry.clone();
-    let scrape = async move |scrape: Scrape, headers: HeaderMap| -> Response {
-        if !has_token && let Err(refusal) = own.authenticate(&headers).await {
+    let scrape = async move |scrape: Scrape,
+                             client: Extension<HttpClient>,
+                             headers: HeaderMap|
+                -> Response {
+        if !has_token && let Err(refusal) = own.authenticate(&client, &headers).await {
             return refusal.into_response();
         }
         scrape.respond(render(&own, &metrics))
@@ -97,10 +99,8 @@ pub fn run(options: Options) -> Result<()> {
         .with_state(registry);
     protection.install();
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    runtime
-        .worker_threads(threads)
-        .thread_stack_size(STACK_BYTES);
     let runtime = runtime
+        .worker_threads(threads)
         .enable_all()
         .build()
         .context("cannot start the runtime")?;

@@ -2,13 +2,17 @@
 
 use crate::error::{Code, Outcome, require};
 use crate::record::{Config, Key, KeyType, Level, Mode, StoredVersion, unsupported_setting};
-use crate::schema::{Definition, Fingerprint, Reference, Schema};
+use crate::schema::worker::{self, Finding, Summary};
+use crate::schema::{Definition, Fingerprint, Reference, Source};
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use base64::prelude::{BASE64_STANDARD, Engine};
+use kafka_client::schemas::stored_guid;
 use rpds::{RedBlackTreeMapSync as Map, RedBlackTreeSetSync as Set};
 use serde::Deserialize;
 use std::sync::{Arc, OnceLock};
 use uuid::Uuid;
+
+/// So many schemas with a new one's outline are compared with it.
+const SIMILAR_SCHEMAS_MAX: usize = 100;
 
 /// A subject and the number of one of its versions.
 pub(crate) type VersionKey = (String, i32);
@@ -22,6 +26,7 @@ pub(crate) struct State {
     /// The versions that were skipped because their ids have other schemas.
     rivals: Map<VersionKey, i32>,
     guids: Set<(Uuid, i32)>,
+    outlines: Set<(u64, i32)>,
     /// The ids that refer to each version.
     referrers: Set<(VersionKey, i32)>,
     /// This and the next are by subject, and have `None` for the global one.
@@ -123,8 +128,10 @@ impl State {
 
     fn put(&mut self, mut stored: StoredVersion) -> Result<()> {
         let StoredVersion { id, version, .. } = stored;
-        let inherited = stored.md5.and_then(|it| BASE64_STANDARD.decode(it).ok());
-        let inherited = inherited.and_then(|it| Uuid::from_slice(&it).ok());
+        let inherited = stored
+            .md5
+            .and_then(|it| stored_guid(&it))
+            .map(Uuid::from_bytes);
         // An instance of version 0.5.0 copies a text without its GUID.
         let is_copy = (self.definition(id)).is_some_and(|it| it.text == stored.definition.text);
         if inherited.is_none()
@@ -137,7 +144,7 @@ impl State {
         self.rivals.remove_mut(&key);
         // Two leaders of Confluent's registry can give out one id. It keeps the first schema too.
         if let Some(known) = self.definition(id) {
-            let fingerprint = |it| self.parse(it).ok().map(|it| it.fingerprint());
+            let fingerprint = |it| Some(self.summarize(it).ok()?.ok()?.fingerprint);
             let is_same = known.text == stored.definition.text
                 || fingerprint(known).is_some_and(|it| fingerprint(&stored.definition) == Some(it));
             if !is_same || !known.has_type_and_references_of(&stored.definition) {
@@ -151,6 +158,7 @@ impl State {
         if self.definition(id).is_none() {
             let guid = inherited.unwrap_or_else(|| stored.definition.guid());
             self.guids.insert_mut((guid, id));
+            self.outlines.insert_mut((stored.definition.outline(), id));
             for reference in &stored.definition.references {
                 let target = (reference.subject.clone(), reference.version);
                 self.referrers.insert_mut((target, id));
@@ -194,7 +202,8 @@ impl State {
             let target = (reference.subject.clone(), reference.version);
             self.referrers.remove_mut(&(target, id));
         }
-        if let Some(guid) = self.guid(id) {
+        if let Some((guid, definition)) = self.guid(id).zip(definition) {
+            self.outlines.remove_mut(&(definition.outline(), id));
             self.guids.remove_mut(&(guid, id));
         }
         self.schemas.remove_mut(&id);
@@ -222,8 +231,14 @@ impl State {
         (self.definition(version.id)).expect("every version should have its schema")
     }
 
-    pub(crate) fn ids(&self) -> impl Iterator<Item = i32> {
-        self.schemas.keys().copied()
+    /// The ids that may have this schema.
+    pub(crate) fn ids_like(&self, definition: &Definition) -> impl Iterator<Item = i32> {
+        let outline = definition.outline();
+        let similar = self
+            .outlines
+            .range((outline, i32::MIN)..=(outline, i32::MAX));
+        let similar = similar.map(|it| it.1).take(SIMILAR_SCHEMAS_MAX);
+        similar.chain(self.id_of(definition.guid()))
     }
 
     /// In the order of the subjects, from this prefix on.
@@ -302,12 +317,16 @@ impl State {
     }
 
     /// Soft deleted versions resolve too, because records with their ids may still exist.
-    pub(crate) fn parse(&self, definition: &Definition) -> Result<Schema> {
-        Schema::parse(definition, &mut |reference: &Reference| {
+    pub(crate) fn source(&self, definition: &Definition) -> Result<Source> {
+        Source::resolve(definition, &mut |reference: &Reference| {
             let found = self.version(&reference.subject, Some(reference.version), true);
             let found = found.map_err(|error| anyhow!(error.message))?;
             Ok(self.schemas[&found.id].definition.clone())
         })
+    }
+
+    pub(crate) fn summarize(&self, definition: &Definition) -> Finding<Summary> {
+        (self.source(definition)).map_or_else(|error| Ok(Err(error)), worker::summarize)
     }
 
     /// Whether the id has this schema, in any spelling.
@@ -316,9 +335,11 @@ impl State {
         id: i32,
         definition: &Definition,
         fingerprint: Fingerprint,
-    ) -> bool {
-        (self.definition(id)).is_some_and(|it| it.has_type_and_references_of(definition))
-            && self.is_same_apart_from_references(id, definition, fingerprint)
+    ) -> Outcome<bool> {
+        Ok(
+            (self.definition(id)).is_some_and(|it| it.has_type_and_references_of(definition))
+                && self.is_same_apart_from_references(id, definition, fingerprint)?,
+        )
     }
 
     pub(crate) fn is_same_apart_from_references(
@@ -326,14 +347,19 @@ impl State {
         id: i32,
         definition: &Definition,
         fingerprint: Fingerprint,
-    ) -> bool {
-        let Some(stored) = self.schemas.get(&id) else {
-            return false;
+    ) -> Outcome<bool> {
+        let stored = self.schemas.get(&id);
+        let Some(stored) = stored.filter(|it| it.definition.schema_type == definition.schema_type)
+        else {
+            return Ok(false);
         };
-        let own = &stored.definition;
-        let compute = || self.parse(own).ok().map(|it| it.fingerprint());
-        own.schema_type == definition.schema_type
-            && *stored.fingerprint.get_or_init(compute) == Some(fingerprint)
-            && own.contract.matches(&definition.contract)
+        let own = match stored.fingerprint.get() {
+            Some(own) => own,
+            None => {
+                let summary = self.summarize(&stored.definition)?;
+                (stored.fingerprint).get_or_init(|| summary.ok().map(|it| it.fingerprint))
+            }
+        };
+        Ok(*own == Some(fingerprint) && stored.definition.contract.matches(&definition.contract))
     }
 }

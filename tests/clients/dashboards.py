@@ -25,6 +25,7 @@ from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from cluster import ROOT, Cluster, wait_until
+from registries import record, serving
 from release_data import finish
 
 # These come from the JVM, cAdvisor and the kubelet.
@@ -44,14 +45,15 @@ class Prometheus:
         self.address = f"127.0.0.1:{port}"
 
     @contextlib.contextmanager
-    def scraping(self, cluster: Cluster) -> Iterator[None]:
+    def scraping(self, cluster: Cluster, registry: str) -> Iterator[None]:
         """Runs with the shipped configuration. Only the targets and the intervals differ."""
         directory = shutil.copytree(ROOT / "deploy/prometheus", cluster.data / "prometheus")
         config = directory / "prometheus.yml"
         kinds = iter(["broker", "controller"])
 
         def targets(_: object) -> str:
-            kind = next(kinds)
+            if not (kind := next(kinds, None)):
+                return f'targets: ["{registry}"]'
             return "targets: " + json.dumps([f"127.0.0.1:{cluster.metrics_port(kind, number)}" for number in (1, 2, 3)])
 
         config.write_text(re.sub(r"targets: \[.*\]", targets, config.read_text()).replace("interval: 15s", "interval: 3s"))
@@ -181,7 +183,8 @@ def main() -> int:
     prometheus = Prometheus(cluster.port + 9)
     try:
         cluster.run()
-        with prometheus.scraping(cluster):
+        with serving(cluster.all_brokers, cluster.logs / "registry.log") as registry, prometheus.scraping(cluster, registry.address):
+            registry.register("orders-value", record())
             with load(cluster.bootstrap):
                 time.sleep(LOAD_SECONDS)
                 results = [check(prometheus, file) for file in [ROOT / "deploy/grafana/millrace.json", *arguments.dashboards]]

@@ -26,8 +26,9 @@ class Refused(Exception):
 
 
 class Api:
-    def __init__(self, url: str, login: str | None = None, ca: Path | None = None) -> None:
+    def __init__(self, url: str, login: str | None = None, ca: Path | None = None, source: str | None = None) -> None:
         self.url = url
+        self.source = (source, 0) if source else None
         self.headers = {"Content-Type": "application/vnd.schemaregistry.v1+json"}
         self.tls = ca and ssl.create_default_context(cafile=ca)
         if login:
@@ -37,9 +38,9 @@ class Api:
         address = urllib.parse.urlsplit(self.url).netloc
         connection: http.client.HTTPConnection
         if self.tls:
-            connection = http.client.HTTPSConnection(address, timeout=SECONDS_MAX, context=self.tls)
+            connection = http.client.HTTPSConnection(address, timeout=SECONDS_MAX, source_address=self.source, context=self.tls)
         else:
-            connection = http.client.HTTPConnection(address, timeout=SECONDS_MAX)
+            connection = http.client.HTTPConnection(address, timeout=SECONDS_MAX, source_address=self.source)
         with contextlib.closing(connection):
             sent = body if body is None or isinstance(body, bytes) else json.dumps(body)
             connection.request(method, path, sent, self.headers)

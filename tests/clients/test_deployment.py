@@ -27,6 +27,7 @@ RECORDS = [str(number) for number in range(1, 101)]
 # Every command of deploy/linux.md runs, and those under these headings of other pages.
 OPERATIONS = {
     "operate/cluster.md": ["Replace a failed host", "Replace a broker's disk", "Add a broker", "Retire a broker"],
+    "use/schemas.md": ["Deploy"],
     "operate/backup.md": ["Back up the controllers", "All controllers are lost"],
 }
 
@@ -234,7 +235,7 @@ def test_the_deployment_page_works_as_written(deployment):
     )
     assert deployment.records(four) == RECORDS
     deployment.shell(four, "millrace cluster config --set num.partitions=2")
-    assert deployment.unused == set()
+    assert deployment.unused == {"Deploy"}, "the next test follows that one"
 
 
 @pytest.mark.timeout(900)
@@ -269,6 +270,15 @@ def test_a_new_cluster_serves_nothing_without_credentials_and_renews_them(deploy
         assert http_status(f"https://{address}/metrics") == "401"
         assert http_status(f"https://{address}/metrics", '-H "Authorization: Bearer wrong"') == "401"
         assert http_status(f"https://{address}/metrics", token) == "200"
+
+    deployment.follow("Deploy", *servers)
+    for host in servers:
+        host.run(READY.replace("10092", "8081"))
+    deployment.shell(two, "".join(commands_of("use/schemas.md")["Register and use a schema"]).replace("orders", "carts"))
+    assert http_status(f"https://{name}:8081/metrics", token, "--cacert /etc/millrace/listener-ca.pem") == "200"
+    one.run("systemctl stop millrace-registry")
+    assert "registry: https://millrace-1.example.com:8081 does not respond" in deployment.shell(two, "millrace status")
+    assert deployment.shell(three, "millrace topic consume carts --decode --count 1") == '{"id":7}\n'
 
     deployment.set_up("--renew")
     deployment.configure(*servers)

@@ -3,11 +3,15 @@
 import contextlib
 import hashlib
 import json
+import os
+import signal
 import socket
 import uuid
+from pathlib import Path
 
 import pytest
 
+from cluster import wait_until
 from registries import Api, definition, record, serving
 
 NOTE = {"name": "note", "type": "string"}
@@ -209,19 +213,41 @@ def test_bounds_at_the_end_of_64_bits_are_compared(api, topic):
     assert api.refusal("POST", f"/subjects/{topic}-odd/versions", definition({"type": "integer", "multipleOf": 2}, "JSON")).status == 409
 
 
-def test_clients_that_do_not_read_their_listings_are_limited_and_delay_no_lookup(cluster, api, topic, tmp_path):
+def test_clients_that_do_not_read_their_listings_make_room_for_others(cluster, api, topic, tmp_path):
     # Together they are larger than a socket's buffers.
     ids = [api.register(f"{topic}-{number}", record() | {"doc": "x" * 900_000}) for number in range(12)]
     with serving(cluster.bootstrap, tmp_path / "log") as other, contextlib.ExitStack() as stack:
-        statuses = []
+        readers = []
         for _ in range(9):
             reader = stack.enter_context(socket.create_connection(other.address.split(":")))
             reader.sendall(b"GET /schemas HTTP/1.1\r\nHost: registry\r\n\r\n")
-            statuses.append(int(reader.recv(12, socket.MSG_WAITALL).split()[1]))
-        assert statuses == [200] * 8 + [503]
+            assert reader.recv(12, socket.MSG_WAITALL) == b"HTTP/1.1 200"
+            readers.append(reader)
+        assert sum(map(len, iter(lambda: readers[0].recv(1 << 20), b""))) < 12 * 900_000, "the first was cut off for the ninth"
         assert other.get(f"/schemas/ids/{ids[0]}")
     for permanent in ("false", "true"):
         [api.call("DELETE", f"/subjects/{topic}-{number}?permanent={permanent}") for number in range(12)]
+
+
+def test_clients_that_do_not_send_their_bodies_make_room_for_others(api, topic):
+    with contextlib.ExitStack() as stack:
+        senders = [stack.enter_context(socket.create_connection(api.address.split(":"), 60)) for _ in range(16)]
+        for sender in senders:
+            sender.sendall(b"POST /subjects/a HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 4194304\r\n\r\n")
+            assert sender.recv(100).startswith(b"HTTP/1.1 100")
+        assert api.register(topic, record() | {"doc": "x" * 100_000})
+        assert senders[0].recv(100) == b"", "it was closed before its own time had run out"
+
+
+def test_a_worker_that_is_killed_is_replaced(api, topic):
+    api.register(topic, record("BeforeTheKill"))
+    tasks = Path(f"/proc/{api.process.pid}/task")
+    workers = [int(pid) for it in tasks.glob("*/children") for pid in it.read_text().split()]
+    assert workers
+    for pid in workers:
+        os.kill(pid, signal.SIGKILL)
+        wait_until(lambda pid=pid: os.listdir(f"/proc/{pid}/task") == [str(pid)] and not os.listdir(f"/proc/{pid}/fd"), "its end")
+    assert api.register(f"{topic}-other", record("AfterTheKill"))
 
 
 def test_an_imported_schema_that_does_not_parse_keeps_its_id(api, topic):

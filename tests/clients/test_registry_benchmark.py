@@ -14,4 +14,4 @@ def test_each_kind_of_lookup_is_measured(tmp_path):
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     (run,) = json.loads((tmp_path / "registry.json").read_text())["lookups"]["millrace"]
-    assert min(run[key] for key in ("start_ms", "by_id", "latest", "by_text", "mebibytes")) > 0
+    assert min(run[key] for key in ("start_ms", "by_id", "latest", "by_text", "first_ms", "mebibytes")) > 0

@@ -101,15 +101,16 @@ def test_confluent_kafka_and_the_command_read_each_other(cluster, api, flags, to
     assert decode(Confluent().fetch(cluster.bootstrap, topic, 3)[2].value, context) == second[1](**CARTS[1])
 
 
-def test_a_record_with_a_guid_in_its_header_is_decoded(cluster, api, flags, topic):
-    create_topic(cluster.bootstrap, topic)
+def test_a_record_with_a_guid_in_its_header_is_validated_and_decoded(cluster, api, flags, topic):
+    create_topic(cluster.bootstrap, topic, confluent_value_schema_validation="true")
     client, context = SchemaRegistryClient({"url": api.url}), SerializationContext(topic, "value", [])
     encode = AvroSerializer(client, json.dumps(record("Headed")), conf={"schema.id.serializer": header_schema_id_serializer})
     value = encode({"id": 2**41}, context)
     assert value == b"\x80" * 6 + b"\x01"
     producer = Producer({"bootstrap.servers": cluster.bootstrap})
-    producer.produce(topic, value, headers=context.headers)
-    assert producer.flush(60) == 0
+    errors = []
+    producer.produce(topic, value, headers=context.headers, on_delivery=lambda error, _: errors.append(error))
+    assert (producer.flush(60), errors) == (0, [None])
     assert AvroDeserializer(SchemaRegistryClient({"url": api.url}))(value, context) == {"id": 2**41}
     assert millrace_command.output("topic", "consume", topic, "--decode", "-n", 1, *flags) == b'{"id":%d}\n' % 2**41
 
@@ -132,7 +133,7 @@ def test_the_schema_command(flags, topic, tmp_path):
     created = run("create", topic, first)
     guid = str(uuid.UUID(hashlib.md5(text.encode()).hexdigest()))
     assert run("get", topic) == created | {"schema": text, "guid": guid}
-    assert run("get", "--id", created["id"]) == {"schema": text}
+    assert run("get", "--id", created["id"]) == {"schema": text, "guid": str(uuid.UUID(bytes=hashlib.md5(text.encode()).digest()))}
     assert created | {"type": "AVRO"} in run("list")
 
     checked = millrace_command.run("schema", "check", topic, second, *flags)
@@ -209,9 +210,10 @@ def test_an_import_keeps_ids_deletions_and_levels(api, topic, tmp_path):
 
 
 def test_a_broker_refuses_an_id_of_another_subject(cluster, api, topic):
-    def produce(value, key=None):
+    def produce(value, key=None, header=None):
         errors = []
-        producer.produce(topic, value, key, on_delivery=lambda error, _: errors.append(error and error.code()))
+        headers = [("__value_schema_id", b"an earlier one"), ("long", bytes(200_000)), ("__value_schema_id", header)] if header else []
+        producer.produce(topic, value, key, headers=headers, on_delivery=lambda error, _: errors.append(error and error.code()))
         producer.flush(60)
         return errors[0]
 
@@ -230,6 +232,12 @@ def test_a_broker_refuses_an_id_of_another_subject(cluster, api, topic):
     assert produce(with_id(foreign)) == KafkaError.INVALID_RECORD
     assert produce(None, b"tombstone") is None
     assert [it.key for it in Confluent().fetch(cluster.bootstrap, topic, 2)] == [b"any key", b"tombstone"]
+
+    of_key, of_value = [b"\1" + uuid.UUID(api.get(f"/schemas/ids/{it}")["guid"]).bytes for it in (foreign, foreign + 1)]
+    for header in (of_key, with_id(foreign), of_value[:-1]):
+        assert produce(with_id(foreign + 1), header=header) == KafkaError.INVALID_RECORD
+    for header in (of_value, of_value + b"\0", with_id(foreign + 1)):
+        assert produce(b"no prefix", header=header) is None
 
 
 def test_a_rule_reaches_serializers_and_imports_and_stops_the_produce_command(api, cluster, topic, tmp_path):

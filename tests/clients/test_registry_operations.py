@@ -168,6 +168,39 @@ def test_the_ids_of_dropped_records_are_not_given_out(tmp_path):
         assert api.get("/subjects") == ["A", "E", "F"]
 
 
+def test_no_id_is_given_out_again_after_a_purge(tmp_path):
+    with running_cluster(controllers=1) as cluster, serving(cluster.bootstrap, tmp_path / "log") as api:
+        flags = ["_schemas", "--bootstrap", cluster.bootstrap]
+        highest = 0
+        for has_import in (False, True):
+            assert api.register("A", record("A")) > highest
+            highest = api.register("B", record("B"))
+            if has_import:
+                api.call("PUT", "/mode/C", {"mode": "IMPORT"})
+                highest = api.register("C", record("C"), id=100_001)
+            millrace_command.output("topic", "alter", "--set", "deletion.protection=false", *flags)
+            millrace_command.output("topic", "delete", "--purge", "--wait", "--yes", *flags)
+            api.restart()
+            wait_until(api.is_ready, "the registry")
+        assert api.register("D", record("D")) > highest
+
+
+def test_commands_use_any_instance_and_the_status_names_those_that_are_down(tmp_path):
+    with running_cluster(controllers=1) as cluster, serving(cluster.bootstrap, tmp_path / "log") as api, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        down = f"http://127.0.0.1:{closed.getsockname()[1]}"
+        flags = ["--registry", f"{down},{api.url}"]
+
+        def warnings():
+            status = millrace_command.result("status", "--profile", cluster.data / "profile.toml", *flags)
+            return [it for it in status["warnings"] if it.startswith("registry")]
+
+        assert warnings() == []
+        api.register("A", record("A"))
+        assert [it["subject"] for it in millrace_command.result("schema", "list", *flags)] == ["A"]
+        assert warnings() == [f"registry: {down} does not respond"]
+
+
 def test_added_partitions_are_ignored_while_they_are_empty(tmp_path):
     with running_cluster(controllers=1) as cluster, serving(cluster.bootstrap, tmp_path / "log") as api:
         first = api.register("A", record("A"))

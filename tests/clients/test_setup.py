@@ -76,6 +76,26 @@ def test_a_host_is_added_and_certificates_are_renewed_without_other_changes(tmp_
     assert "cluster-ca.key is missing" in error("setup", "--renew", "--dir", directory)
 
 
+def test_a_cluster_from_an_earlier_release_gets_the_registry_only_if_asked(tmp_path):
+    def has_registry():
+        texts = [(tmp_path / name).read_text() for name in ("profile.toml", "prometheus.yml")]
+        return [f"{HOSTS[0]}:8081" in it for it in texts] + [(tmp_path / HOSTS[0] / "registry.env").exists()]
+
+    output("setup", *HOSTS, "--dir", tmp_path)
+    assert has_registry() == [True] * 3
+    for file in [tmp_path / "has-registry", *tmp_path.rglob("registry.*")]:
+        file.unlink()
+    output("setup", "--renew", "--dir", tmp_path)
+    assert has_registry() == [False] * 3
+    output("setup", "--with-registry", "--dir", tmp_path)
+    assert has_registry() == [True] * 3
+
+
+def test_only_a_comment_may_be_latin_1():
+    assert b"num.partitions=6" in output("convert", "-", stdin="# Größe\nnum.partitions=6\n".encode("latin-1"))
+    assert "`broker.rack` is not UTF-8" in error("convert", "-", stdin="broker.rack=Köln\n".encode("latin-1"))
+
+
 def test_renewing_the_secrets_of_a_release_changes_only_its_certificates(tmp_path):
     def data():
         items = json.loads((tmp_path / "secrets.json").read_text())["items"]
@@ -93,7 +113,7 @@ def test_plaintext_is_a_choice_that_stays(tmp_path):
     output("setup", "a", "b", "--plaintext", "--dir", tmp_path)
     added = result("setup", "c", "--dir", tmp_path)
     assert (added["hosts"], added["controllers"], added["secured"]) == (["a", "b", "c"], ["a"], False)
-    assert sorted(it.name for it in (tmp_path / "c").iterdir()) == ["broker.toml", "secret", "variables"]
+    assert sorted(it.name for it in (tmp_path / "c").iterdir()) == ["broker.toml", "registry.env", "secret", "variables"]
     assert "no certificates" in error("setup", "--renew", "--dir", tmp_path)
 
 

@@ -55,7 +55,23 @@ impl Suggest {
             "from {} running brokers; what a broker saw before it stopped or restarted is missing",
             brokers.len()
         ));
-        if used.iter().any(|it| it.name == WILDCARD) {
+        // Many clients list all topics although they need only their own.
+        let on_topics = |it: &&UsedPermission| {
+            it.resource_type == ResourceType::Topic.code() && !usage::is_listing(it)
+        };
+        let with_topics = used.iter().filter(on_topics).map(|it| it.principal.clone());
+        let with_topics = BTreeSet::from_iter(with_topics);
+        let count = used.len();
+        used.retain(|it| !usage::is_listing(it) || !with_topics.contains(&it.principal));
+        if used.len() < count {
+            output::note(
+                "a client has also listed all topics; it will see only those that it uses",
+            );
+        }
+        if used
+            .iter()
+            .any(|it| it.name == WILDCARD && !usage::is_listing(it))
+        {
             output::note(
                 "warning: the resource named * is left out, because its ACL would allow all",
             );
@@ -65,7 +81,8 @@ impl Suggest {
 }
 
 fn fewest(used: &[UsedPermission], principal: Option<&str>) -> Vec<Acl> {
-    let has_acl = |it: &&UsedPermission| !it.name.is_empty() && it.name != WILDCARD;
+    let has_acl =
+        |it: &&UsedPermission| !it.name.is_empty() && it.name != WILDCARD || usage::is_listing(it);
     let needed = BTreeSet::from_iter(used.iter().filter(has_acl).filter_map(|it| {
         let resource = (ResourceType::from_code(it.resource_type)?, it.name.as_str());
         Some((

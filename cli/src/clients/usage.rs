@@ -1,7 +1,7 @@
 //! Collects the permissions that clients have used on all brokers.
 
 use anyhow::{Context, Result};
-use control_api::security::acl::ResourceType;
+use control_api::security::acl::{Operation, ResourceType, WILDCARD};
 use kafka_client::Client;
 use kafka_client::usage::UsedPermission;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,11 +24,18 @@ pub(crate) async fn collect(
     Ok(all)
 }
 
+/// Whether it stands for a request for the list of all topics.
+pub(crate) fn is_listing(used: &UsedPermission) -> bool {
+    used.name == WILDCARD
+        && used.resource_type == ResourceType::Topic.code()
+        && used.operation == Operation::Describe.code()
+}
+
 pub(super) fn names(used: &[UsedPermission], resource_type: ResourceType) -> Names<'_> {
     let mut names = Names::new();
     for it in used
         .iter()
-        .filter(|it| it.resource_type == resource_type.code())
+        .filter(|it| it.resource_type == resource_type.code() && !is_listing(it))
     {
         names
             .entry((&it.principal, &it.client_id))

@@ -23,6 +23,7 @@ use process_support::parse::Addresses;
 use process_support::printable::printable_lines;
 use rustix::fs::Mode;
 use serde_json::{Value, json};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -112,10 +113,15 @@ pub(super) async fn brokers(args: BrokersArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-pub(super) async fn status(args: AskArgs, shows_raft: bool) -> anyhow::Result<ExitCode> {
+pub(super) async fn status(
+    args: AskArgs,
+    shows_raft: bool,
+    registry: Option<&str>,
+) -> anyhow::Result<ExitCode> {
     let controllers = Addresses::concat(&args.controllers);
     let form = form(args.json);
-    let status = operator::ClusterStatus::read(&client(args)?, &controllers).await?;
+    let mut status = operator::ClusterStatus::read(&client(args)?, &controllers).await?;
+    crate::schema::readiness::add_to(&mut status, registry).await?;
     Ok(show(status.answer(form, shows_raft)))
 }
 
@@ -305,17 +311,21 @@ pub(super) async fn quorum(command: QuorumCommand) -> anyhow::Result<ExitCode> {
         }
         QuorumCommand::Init {
             admin_password_file,
+            registry_password_file,
             wait,
             ask,
         } => {
             let json = ask.json;
-            let password = admin_password_file
-                .map(|it| password::read(Some(&it)))
-                .transpose()?;
+            let read = |file: Option<PathBuf>| file.map(|it| password::read(Some(&it))).transpose();
+            let password = read(admin_password_file)?;
+            let registry_password = read(registry_password_file)?;
             let client = client(ask)?;
             operator::init_quorum(&client, Duration::from_secs(wait.wait_seconds)).await?;
             if let Some(password) = password {
                 operator::create_first_user(&client, ADMINISTRATOR, password.as_bytes()).await?;
+            }
+            if let Some(password) = registry_password {
+                crate::setup::registry_user::create(&client, &password).await?;
             }
             let object = json!({ "status": "formed" });
             return Ok(report(json, "the cluster is formed", &object));

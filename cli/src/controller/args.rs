@@ -339,6 +339,9 @@ pub(super) enum QuorumCommand {
         /// Then create the user `admin` with the password in this file, unless the cluster has users
         #[arg(long, value_name = "FILE", value_parser = parse::path())]
         admin_password_file: Option<PathBuf>,
+        /// Then create the schema registry's user `registry` and its ACLs, unless that user exists
+        #[arg(long, value_name = "FILE", value_parser = parse::path())]
+        registry_password_file: Option<PathBuf>,
         #[command(flatten)]
         wait: WaitArgs,
         #[command(flatten)]

@@ -73,6 +73,9 @@ pub(crate) struct StatusArgs {
     #[arg(long, value_name = "DURATION", default_value = "1d", requires = "wait")]
     #[arg(value_parser = parse::duration(SECONDS, 1..=u64::from(u32::MAX)))]
     wait_seconds: u64,
+    /// Also check these instances of the schema registry, if the cluster has schemas
+    #[arg(long, env = "MILLRACE_REGISTRY", value_name = "URL,...")]
+    registry: Option<String>,
     #[command(flatten)]
     ask: AskArgs,
 }
@@ -104,11 +107,11 @@ pub(crate) fn run(command: Command, sources: &Sources) -> Result<ExitCode> {
         Command::Restore(it) => on_runtime(quorum_restore::restore(it.args, it.confirmation)),
         Command::Status(it) if it.wait => {
             let time = Duration::from_secs(it.wait_seconds);
-            status_wait::run(it.ask, sources, it.verbose, time)
+            status_wait::run(it.ask, sources, it.verbose, time, it.registry.as_deref())
         }
         Command::Status(mut it) => {
             check_target(&mut it.ask, sources, Access::Read)?;
-            on_runtime(admin::status(it.ask, it.verbose))
+            on_runtime(admin::status(it.ask, it.verbose, it.registry.as_deref()))
         }
         Command::Replicas(mut args) => {
             check_target(&mut args.ask, sources, Access::Read)?;

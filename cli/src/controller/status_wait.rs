@@ -3,6 +3,7 @@
 use super::admin::{check_target, client, form, on_runtime, show};
 use super::args::AskArgs;
 use crate::output;
+use crate::schema::readiness;
 use crate::target::{Access, Sources};
 use anyhow::{Result, bail};
 use controlplane::operator::ClusterStatus;
@@ -21,6 +22,7 @@ pub(super) fn run(
     sources: &Sources,
     shows_raft: bool,
     time: Duration,
+    registry: Option<&str>,
 ) -> Result<ExitCode> {
     let controllers = Addresses::concat(&args.controllers);
     // Waiting does not repair the command's own files.
@@ -38,7 +40,9 @@ pub(super) fn run(
             Err(error) => vec![format!("{error:#}")],
         };
         if awaited.is_empty() || now() >= deadline {
-            let code = show(status?.answer(form(args.json), shows_raft));
+            let mut status = status?;
+            on_runtime(readiness::add_to(&mut status, registry))?;
+            let code = show(status.answer(form(args.json), shows_raft));
             if let Some(finding) = awaited.first() {
                 bail!("still waiting after {} s: {finding}", time.as_secs());
             }

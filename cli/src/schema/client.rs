@@ -27,17 +27,38 @@ const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 #[derive(Args, Clone)]
 pub(crate) struct RegistryOption {
-    /// The schema registry. It gets the login and the CA of --command-config [default: that of
-    /// `millrace dev`]
+    /// The schema registry, or several instances separated by commas. It gets the login and the CA
+    /// of --command-config [default: that of `millrace dev`]
     #[arg(long, global = true, env = "MILLRACE_REGISTRY", value_name = "URL")]
     registry: Option<String>,
 }
 
 /// Its errors do not quote the text, which may have a password.
-pub(crate) fn parse_url(text: &str) -> Result<Url> {
+pub(super) fn parse_url(text: &str) -> Result<Url> {
     let url = Url::parse(text.trim()).ok();
     let url = url.filter(|it| matches!(it.scheme(), "http" | "https"));
     url.context("a registry's URL begins with http:// or https://")
+}
+
+/// A password may have a comma too.
+pub(crate) fn parse_urls(text: &str) -> Result<Vec<Url>> {
+    let text = text.replace(", http", ",http");
+    let mut urls = text.split(",http");
+    let first = urls.next().map(parse_url);
+    let others = urls.map(|it| parse_url(&format!("http{it}")));
+    first.into_iter().chain(others).collect()
+}
+
+/// It follows no redirect, and has no proxy for loopback addresses.
+pub(super) fn http_client(urls: &[Url]) -> reqwest::ClientBuilder {
+    // It fails only if this process has one already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let http = reqwest::Client::builder().redirect(redirect::Policy::none());
+    if urls.iter().all(is_loopback) {
+        http.no_proxy()
+    } else {
+        http
+    }
 }
 
 impl RegistryOption {
@@ -46,7 +67,7 @@ impl RegistryOption {
         let default = || brokers.addresses.is_empty().then(|| DEFAULT_URL.to_owned());
         let url = named.or_else(|| of_dev_cluster(brokers)).or_else(default);
         let url = url.context("name the cluster's schema registry with --registry URL")?;
-        Registry::new(parse_url(&url)?, Some(brokers.settings.clone()))
+        Registry::new(parse_urls(&url)?, Some(brokers.settings.clone()))
     }
 }
 
@@ -94,7 +115,10 @@ pub(super) struct Version {
 }
 
 pub(crate) struct Registry {
-    url: Url,
+    /// Its instances.
+    urls: Vec<Url>,
+    /// The index of the first that has not refused a connection.
+    current: Cell<usize>,
     cluster: Option<Arc<Settings>>,
     /// The cluster's password goes only to a registry that has asked for it as ours do.
     wants_login: Cell<bool>,
@@ -104,37 +128,36 @@ pub(crate) struct Registry {
 
 impl Display for Registry {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let origin = self.url.origin().ascii_serialization();
+        let origin = self.url().origin().ascii_serialization();
         write!(formatter, "the registry {origin}")
     }
 }
 
 impl Registry {
     /// A login in the URL comes before that of the cluster.
-    pub(super) fn new(url: Url, cluster: Option<Arc<Settings>>) -> Result<Registry> {
-        // It fails only if this process has one already.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let mut http = reqwest::Client::builder()
+    pub(super) fn new(urls: Vec<Url>, cluster: Option<Arc<Settings>>) -> Result<Registry> {
+        let mut http = http_client(&urls)
             .connect_timeout(CONNECT_TIME_MAX)
-            .read_timeout(SILENCE_MAX)
-            .redirect(redirect::Policy::none());
-        if is_loopback(&url) {
-            http = http.no_proxy();
-        }
+            .read_timeout(SILENCE_MAX);
         if let Some(tls) = cluster.as_ref().and_then(|it| it.tls_config()) {
             http = http.tls_backend_preconfigured(rustls::ClientConfig::clone(&tls));
-        } else if url.scheme() == "http" {
+        } else if urls.iter().all(|it| it.scheme() == "http") {
             // A container may have no CA certificates.
             http = http.tls_certs_only([]);
         }
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         Ok(Registry {
-            cluster: cluster.filter(|_| url.username().is_empty()),
-            url,
+            cluster: cluster.filter(|_| urls.iter().all(|it| it.username().is_empty())),
+            urls,
+            current: Cell::new(0),
             wants_login: Cell::new(false),
             http: http.build()?,
             runtime: runtime.enable_all().build()?,
         })
+    }
+
+    fn url(&self) -> &Url {
+        &self.urls[self.current.get()]
     }
 
     pub(super) fn get<T: DeserializeOwned>(&self, path: &[&str], query: &str) -> Result<T> {
@@ -154,13 +177,22 @@ impl Registry {
             !path.iter().any(is_lost),
             "the subject is empty, `.` or `..`"
         );
-        let mut url = self.url.clone();
+        let mut url = self.url().clone();
         let segments = url.path_segments_mut();
         (segments.map_err(|()| anyhow!("the URL has no path"))?)
             .pop_if_empty()
             .extend(path);
         url.set_query(Some(query).filter(|it| !it.is_empty()));
-        let exchanged = self.runtime.block_on(self.exchange(method, url, body));
+        let exchanged = self
+            .runtime
+            .block_on(self.exchange(method.clone(), url, body));
+        let error = exchanged.as_ref().err().and_then(|it| it.downcast_ref());
+        let next = self.current.get() + 1;
+        // The request was not sent, so it cannot take effect twice.
+        if error.is_some_and(reqwest::Error::is_connect) && next < self.urls.len() {
+            self.current.set(next);
+            return self.call(method, path, query, body);
+        }
         let (status, bytes) = exchanged.with_context(|| format!("cannot ask {self}"))?;
         if status.is_success() {
             let parsed = serde_json::from_slice(&bytes);
@@ -196,7 +228,7 @@ impl Registry {
             }
             let has_tls = self.cluster.iter().any(|it| it.tls_config().is_some());
             ensure!(
-                !has_tls || url.scheme() == "https" || is_loopback(&url),
+                !has_tls || (self.urls.iter()).all(|it| it.scheme() == "https" || is_loopback(it)),
                 "the password would not be encrypted; use https://"
             );
             self.wants_login.set(true);

@@ -6,10 +6,9 @@ use registry::schema::Schema;
 use serde::Deserialize;
 use std::collections::HashMap;
 use uuid::Uuid;
-use wire::schema_id;
+use wire::schema_id::{self, SchemaId};
 
 const CACHED_SCHEMAS_MAX: usize = 1_000;
-const GUID_MAGIC: u8 = 1;
 
 pub(crate) struct Decoder {
     registry: Registry,
@@ -50,10 +49,10 @@ impl Decoder {
         let Some(header) = header else {
             return self.decode_with_prefix(bytes);
         };
-        let Some(([GUID_MAGIC, guid @ ..], indexes)) = header.split_first_chunk::<17>() else {
+        let Some((SchemaId::Guid(guid), indexes)) = SchemaId::of_header(header) else {
             return self.decode_with_prefix(&[header, bytes].concat());
         };
-        let guid = Uuid::from_bytes(*guid);
+        let guid = Uuid::from_bytes(guid);
         match self.id_of(guid)? {
             Some(id) => self.decode_with_prefix(&[&schema_id::prefix(id), indexes, bytes].concat()),
             None => Ok(Decoded::Invalid(anyhow!(

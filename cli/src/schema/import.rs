@@ -41,7 +41,7 @@ pub(super) fn run(target: &Registry, options: &Import, format: Format) -> Result
         let password = crate::password::read(Some(path))?.replace('%', "%25");
         (url.set_password(Some(&password))).map_err(|()| anyhow!("--from has no host"))?;
     }
-    let source = Registry::new(url, None)?;
+    let source = Registry::new(vec![url], None)?;
     let contents = read(&source).with_context(|| format!("cannot read {source}"))?;
     let own = list(target, "deleted=true")?;
     check_conflicts(&contents, &own)?;

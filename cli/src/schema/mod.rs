@@ -3,8 +3,9 @@
 mod client;
 pub(crate) mod codec;
 mod import;
+pub(crate) mod readiness;
 
-pub(crate) use self::client::{Registry, RegistryOption, parse_url};
+pub(crate) use self::client::{Registry, RegistryOption, parse_urls};
 use self::client::{Version, if_found};
 use crate::client_options::ClientOptions;
 use crate::confirm::Confirmation;
@@ -149,7 +150,7 @@ pub(crate) fn run(arguments: &Arguments, sources: &Sources) -> Result<()> {
             id,
         } => {
             let found = match id {
-                Some(id) => json!(registry.definition(*id)?),
+                Some(id) => registry.get::<Value>(&["schemas", "ids", &id.to_string()], "")?,
                 None => registry.version(subject.as_deref().unwrap_or_default(), *version)?,
             };
             let mut text = found["schema"]

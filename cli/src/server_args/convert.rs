@@ -50,8 +50,15 @@ struct Converter<'a> {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
-    let parsed = input::parse_file(&arguments.file, parse_properties)?;
-    let properties = Values::from_iter(parsed.values);
+    // Kafka reads the file as Latin-1, which does no harm in a comment.
+    let properties = input::parse_bytes(&arguments.file, |bytes| {
+        let values = Values::from_iter(parse_properties(&String::from_utf8_lossy(bytes))?.values);
+        let is_lost = |text: &str| text.contains(char::REPLACEMENT_CHARACTER);
+        if let Some((key, _)) = values.iter().find(|it| is_lost(it.0) || is_lost(it.1)) {
+            anyhow::bail!("`{key}` is not UTF-8 text; save the file as UTF-8");
+        }
+        Ok(values)
+    })?;
     let mut converter = Converter {
         properties: &properties,
         key: "",

@@ -1,6 +1,6 @@
 //! The Secrets that the Helm chart uses by default.
 
-use super::{AUTHORITIES, Directory, settings};
+use super::{ADMINISTRATOR, AUTHORITIES, Directory, settings};
 use anyhow::Result;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Map, Value, json};
@@ -20,7 +20,7 @@ impl Release<'_> {
     pub(super) fn write_secrets(&self, root: &Directory, renews: bool) -> Result<()> {
         let name = self.name;
         let password = root.random_text("admin.password")?;
-        let properties = settings::properties(password.trim(), LISTENER_CA.as_ref());
+        let properties = settings::properties(ADMINISTRATOR, password.trim(), LISTENER_CA.as_ref());
         let profile =
             format!("bootstrap = \"{name}:9092\"\ncommand_config = \"admin.properties\"\n");
         let admin = [

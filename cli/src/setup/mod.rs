@@ -1,12 +1,13 @@
 //! `millrace setup`: writes what the hosts of a cluster need in `/etc/millrace`.
 //!
 //! ```text
-//! DIR/hosts, DIR/mode     what earlier runs were given
+//! DIR/hosts, DIR/mode     with DIR/has-registry, what earlier runs were given
 //! DIR/*                   the CAs' keys, the originals of shared files, and the operator's profile
 //! DIR/HOST/*              the files of one host
 //! ```
 
 mod kubernetes;
+pub(crate) mod registry_user;
 mod settings;
 mod store;
 
@@ -49,6 +50,9 @@ pub(crate) struct Arguments {
     /// Set up a new cluster without TLS, logins and ACLs. Anyone who reaches it can read and delete everything
     #[arg(long)]
     plaintext: bool,
+    /// Add the schema registry's files to a cluster from before version 0.6.0. A new one has them
+    #[arg(long, conflicts_with = "kubernetes")]
+    with_registry: bool,
     /// Write the Secrets of the Helm chart for this namespace, instead of the files of hosts
     #[arg(long, value_name = "NAMESPACE", value_parser = parse_label, conflicts_with_all = ["hosts", "plaintext", "location"])]
     kubernetes: Option<String>,
@@ -142,7 +146,11 @@ fn set_up_hosts(arguments: &Arguments) -> Result<()> {
         }
         let password = root.random_text("admin.password")?;
         let properties = |directory: &Path| {
-            settings::properties(password.trim(), &directory.join("listener-ca.pem"))
+            settings::properties(
+                ADMINISTRATOR,
+                password.trim(),
+                &directory.join("listener-ca.pem"),
+            )
         };
         root.write("admin.properties", &properties(&root.0))?;
         shared.push((
@@ -150,6 +158,13 @@ fn set_up_hosts(arguments: &Arguments) -> Result<()> {
             properties(settings::INSTALLED.as_ref()),
         ));
         shared.push(("admin.password".to_owned(), password));
+        if cluster.has_registry {
+            let password = root.random_text("registry.password")?;
+            let ca = Path::new(settings::INSTALLED).join("listener-ca.pem");
+            let properties = settings::properties(registry_user::NAME, password.trim(), &ca);
+            shared.push(("registry.properties".to_owned(), properties));
+            shared.push(("registry.password".to_owned(), password));
+        }
         shared.push((
             "metrics.token".to_owned(),
             root.random_text("metrics.token")?,
@@ -243,11 +258,16 @@ fn extend_cluster(root: &Directory, known: Option<&str>, arguments: &Arguments) 
         };
         format!("{} {host}{role}\n", index + 1)
     });
+    // The hosts of an older cluster may have files of these names that the operator has written.
+    if known.is_none() || arguments.with_registry {
+        root.write("has-registry", "")?;
+    }
     root.write("hosts", &String::from_iter(lines))?;
     Ok(Cluster {
         hosts,
         controllers,
         is_secured,
+        has_registry: root.read("has-registry")?.is_some(),
     })
 }
 

@@ -8,6 +8,8 @@ const SCRAPE_CONFIG: &str = include_str!("../../../deploy/prometheus/prometheus.
 const CONTROLLER_PORT: u16 = 12092;
 const BROKER_METRICS_PORT: u16 = 10092;
 const CONTROLLER_METRICS_PORT: u16 = 11092;
+const REGISTRY_PORT: u16 = 8081;
+const REGISTRY_JOB: &str = "  - job_name: millrace-registry\n";
 
 pub(super) struct Cluster {
     /// In the order of their ids, which begin at 1.
@@ -15,6 +17,8 @@ pub(super) struct Cluster {
     /// So many of the first hosts have a controller.
     pub(super) controllers: usize,
     pub(super) is_secured: bool,
+    /// Any host can run it. Clients and Prometheus are told of those that have a controller.
+    pub(super) has_registry: bool,
 }
 
 impl Cluster {
@@ -24,6 +28,17 @@ impl Cluster {
 
     fn controller_addresses(&self) -> String {
         addresses(&self.hosts[..self.controllers], CONTROLLER_PORT).join(",")
+    }
+
+    fn registry_addresses(&self) -> Vec<String> {
+        addresses(&self.hosts[..self.controllers], REGISTRY_PORT)
+    }
+
+    fn registry_urls(&self) -> Option<String> {
+        let scheme = if self.is_secured { "https" } else { "http" };
+        let urls = self.registry_addresses().into_iter();
+        let urls = Vec::from_iter(urls.map(|it| format!("{scheme}://{it}")));
+        self.has_registry.then(|| urls.join(","))
     }
 
     fn if_secured(&self, text: String) -> String {
@@ -39,7 +54,25 @@ impl Cluster {
         if index < self.controllers {
             files.push(("controller.toml", self.controller(index)));
         }
+        if self.has_registry {
+            files.push(("registry.env", self.registry()));
+        }
         files
+    }
+
+    fn registry(&self) -> String {
+        let common = format!(
+            "MILLRACE_BOOTSTRAP={}\nMILLRACE_REGISTRY_LISTEN=0.0.0.0:{REGISTRY_PORT}\n",
+            addresses(&self.hosts, self.client_port()).join(",")
+        );
+        common
+            + &self.if_secured(format!(
+                "MILLRACE_COMMAND_CONFIG={INSTALLED}/registry.properties
+MILLRACE_REGISTRY_CERT={INSTALLED}/listener.pem
+MILLRACE_REGISTRY_KEY={INSTALLED}/listener.key
+MILLRACE_METRICS_TOKEN_FILE={INSTALLED}/metrics.token
+"
+            ))
     }
 
     fn server(&self, index: usize, kind: &str, metrics_port: u16) -> String {
@@ -113,7 +146,9 @@ export MILLRACE_SECRET_FILE={INSTALLED}/secret
             addresses(&self.hosts, self.client_port()).join(","),
             self.controller_addresses()
         );
+        let registry = self.registry_urls();
         common
+            + &registry.map_or_else(String::new, |it| format!("export MILLRACE_REGISTRY={it}\n"))
             + &self.if_secured(format!(
                 "export MILLRACE_TLS_CERT={INSTALLED}/cluster.pem
 export MILLRACE_TLS_KEY={INSTALLED}/cluster.key
@@ -136,28 +171,36 @@ tls_cert = "cluster.pem"
 tls_key = "cluster.key"
 tls_ca = "cluster-ca.pem"
 "#;
-        common + &self.if_secured(credentials.to_owned())
+        let registry = self.registry_urls();
+        let registry = registry.map_or_else(String::new, |it| format!("registry = \"{it}\"\n"));
+        common + &registry + &self.if_secured(credentials.to_owned())
     }
 
     /// The shipped one, with this cluster's targets and credentials.
     pub(super) fn scrape_config(&self) -> String {
-        let credentials = self.if_secured(
-            "    scheme: https
-    tls_config: {ca_file: cluster-ca.pem}
-    authorization: {credentials_file: metrics.token}
+        let credentials = |authority: &str| {
+            self.if_secured(format!(
+                "    scheme: https
+    tls_config: {{ca_file: {authority}-ca.pem}}
+    authorization: {{credentials_file: metrics.token}}
 "
-            .to_owned(),
-        );
+            ))
+        };
+        let without_registry = SCRAPE_CONFIG.split_once(REGISTRY_JOB).map(|it| it.0);
+        let text = without_registry.filter(|_| !self.has_registry);
         let jobs = [
             addresses(&self.hosts, BROKER_METRICS_PORT),
             addresses(&self.hosts[..self.controllers], CONTROLLER_METRICS_PORT),
+            self.registry_addresses(),
         ];
         let mut jobs = jobs.iter();
-        let lines = SCRAPE_CONFIG.lines().skip(1).map(|line| {
-            if line.trim_start().starts_with("- job_name:") {
-                format!("{line}\n{credentials}")
+        let lines = text.unwrap_or(SCRAPE_CONFIG).lines().skip(1).map(|line| {
+            if line == REGISTRY_JOB.trim_end() {
+                format!("{line}\n{}", credentials("listener"))
+            } else if line.trim_start().starts_with("- job_name:") {
+                format!("{line}\n{}", credentials("cluster"))
             } else if let Some((indent, _)) = line.split_once("- targets:") {
-                let targets = jobs.next().expect("the file should have two jobs");
+                let targets = jobs.next().expect("the file should have three jobs");
                 format!("{indent}- targets: {targets:?}\n")
             } else {
                 format!("{line}\n")
@@ -167,12 +210,12 @@ tls_ca = "cluster-ca.pem"
     }
 }
 
-/// The administrator's client settings. `ca` is the certificate of the listeners' CA.
-pub(super) fn properties(password: &str, ca: &Path) -> String {
+/// A user's client settings. `ca` is the certificate of the listeners' CA.
+pub(super) fn properties(user: &str, password: &str, ca: &Path) -> String {
     format!(
         "security.protocol=SASL_SSL
 sasl.mechanism=SCRAM-SHA-512
-sasl.username={ADMINISTRATOR}
+sasl.username={user}
 sasl.password={password}
 ssl.ca.location={}
 ",

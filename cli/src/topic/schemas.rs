@@ -44,16 +44,16 @@ impl DecodedRecord {
                 json,
             })
         };
-        let header = |name: &[u8]| {
+        let [key_header, value_header] = wire::schema_id::HEADERS.map(|name| {
             let headers = fetched.record.headers.clone();
-            headers.filter(|it| it.key == name).last()?.value
-        };
-        let key = match decoder.decode(fetched.record.key, header(b"__key_schema_id"))? {
+            headers.filter(|it| it.key == name.as_bytes()).last()?.value
+        });
+        let key = match decoder.decode(fetched.record.key, key_header)? {
             Decoded::Json { id, value } => part(Some(id), value),
             // A key that is a number begins with a zero byte too.
             Decoded::WithoutSchema | Decoded::Invalid(_) => None,
         };
-        let value = match decoder.decode(fetched.record.value, header(b"__value_schema_id"))? {
+        let value = match decoder.decode(fetched.record.value, value_header)? {
             Decoded::Json { id, value } => part(Some(id), value),
             Decoded::WithoutSchema => None,
             Decoded::Invalid(error) => {

@@ -4,6 +4,8 @@ pub const KEY_STRATEGY: &str = "confluent.key.subject.name.strategy";
 pub const KEY_VALIDATION: &str = "confluent.key.schema.validation";
 pub const VALUE_STRATEGY: &str = "confluent.value.subject.name.strategy";
 pub const VALUE_VALIDATION: &str = "confluent.value.schema.validation";
+/// A config of the cluster: an id that the schema registry has given out.
+pub const USED_ID: &str = "schema.registry.used.id";
 
 pub(crate) const TOPIC_NAME: &str = "io.confluent.kafka.serializers.subject.TopicNameStrategy";
 const RECORD_NAME: &str = "io.confluent.kafka.serializers.subject.RecordNameStrategy";

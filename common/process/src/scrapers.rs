@@ -3,11 +3,13 @@
 //! Probes need no secret, so they may cost little: so many connections at a time, each for so long, and none that says nothing. At
 //! the limit, a new connection replaces the one that has been idle longest, so idle clients cannot block a probe.
 
+mod budget;
 mod family;
 mod protection;
 mod scrape;
 mod slots;
 
+pub use budget::{Budget, Share};
 pub use family::{Family, escape_label};
 pub use protection::{Protection, TlsSource, TokenCheck};
 pub use scrape::{OffsetSource, Scrape, partition_metrics, set_partition_metrics};
@@ -24,6 +26,7 @@ use hyper_util::service::TowerToHyperService;
 use slots::{Activity, Slot, Slots};
 use std::future::poll_fn;
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -74,12 +77,15 @@ async fn serve_for(
 /// Protects a connection from eviction while its request is handled.
 async fn track(
     State(audience): State<Audience>,
-    Extension(scraper): Extension<Scraper>,
+    Extension(client): Extension<HttpClient>,
     request: Request,
     next: Next,
 ) -> Response {
-    let Scraper { activity, has_tls } = scraper;
+    let HttpClient {
+        activity, has_tls, ..
+    } = client;
     activity.set_busy();
+    activity.set_has_request(true);
     let path = request.uri().path();
     let is_api = audience == Audience::Applications && path != "/metrics";
     let refusal = Protection::installed().refusal(path, request.headers(), has_tls, is_api);
@@ -88,6 +94,7 @@ async fn track(
         None => next.run(request).await,
     };
     activity.touch();
+    activity.set_has_request(false);
     // Clients that scrape without a pause are never idle, and must take turns too.
     if activity.is_at_limit() {
         let close = HeaderValue::from_static("close");
@@ -96,23 +103,35 @@ async fn track(
     response
 }
 
+/// A request's connection. Every request has it as an extension.
 #[derive(Clone)]
-struct Scraper {
+pub struct HttpClient {
+    pub address: IpAddr,
     activity: Activity,
     has_tls: bool,
+}
+
+impl HttpClient {
+    /// Waits for what the client has yet to send. Meanwhile its connection can be evicted.
+    pub async fn receive<T>(&self, receiving: impl Future<Output = T>) -> T {
+        self.activity.touch();
+        let received = receiving.await;
+        self.activity.set_busy();
+        received
+    }
 }
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-type Connection = (Box<dyn Stream>, Scraper);
+type Connection = (Box<dyn Stream>, HttpClient);
 
 /// Takes as many connections at a time as there are slots; more wait in the kernel's queue.
 async fn accept(audience: Audience, listener: TcpListener, mut slots: Slots, pages: Router) {
     loop {
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+        let (stream, peer) = match listener.accept().await {
+            Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection on the metrics port; retrying");
                 sleep(ACCEPT_PAUSE).await;
@@ -131,7 +150,7 @@ async fn accept(audience: Audience, listener: TcpListener, mut slots: Slots, pag
         };
         let pages = pages.clone();
         tokio::spawn(async move {
-            match negotiate(held).await {
+            match negotiate(held, peer.ip().to_canonical()).await {
                 Ok(connection) => serve_connection(connection, pages).await,
                 Err(error) => tracing::debug!(%error, "a TLS handshake on the metrics port failed"),
             }
@@ -139,10 +158,10 @@ async fn accept(audience: Audience, listener: TcpListener, mut slots: Slots, pag
     }
 }
 
-async fn serve_connection((stream, scraper): Connection, pages: Router) {
+async fn serve_connection((stream, client): Connection, pages: Router) {
     let pages = TowerToHyperService::new(pages);
     let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
-        request.extensions_mut().insert(scraper.clone());
+        request.extensions_mut().insert(client.clone());
         pages.call(request)
     });
     let mut http = http1::Builder::new();
@@ -152,7 +171,7 @@ async fn serve_connection((stream, scraper): Connection, pages: Router) {
     }
 }
 
-async fn negotiate(mut held: Held) -> io::Result<Connection> {
+async fn negotiate(mut held: Held, address: IpAddr) -> io::Result<Connection> {
     let activity = held.slot.activity.clone();
     let (stream, has_tls): (Box<dyn Stream>, bool) = match Protection::installed().acceptor() {
         Some(acceptor) if held.first_byte().await? == TLS_HANDSHAKE => {
@@ -160,7 +179,12 @@ async fn negotiate(mut held: Held) -> io::Result<Connection> {
         }
         _ => (Box::new(held), false),
     };
-    Ok((stream, Scraper { activity, has_tls }))
+    let client = HttpClient {
+        address,
+        activity,
+        has_tls,
+    };
+    Ok((stream, client))
 }
 
 /// A connection that counts until it is closed, and reads as closed once its time is over.
@@ -189,7 +213,7 @@ impl Held {
     }
 
     fn has_ended(&mut self, context: &mut Context<'_>) -> bool {
-        let is_in_use = self.audience == Audience::Applications && self.slot.activity.is_busy();
+        let is_in_use = self.audience == Audience::Applications && self.slot.activity.has_request();
         if is_in_use {
             self.extend();
         }

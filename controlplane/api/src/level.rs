@@ -90,6 +90,8 @@ impl Level {
     pub const RETAINED_TOPICS: Level = Level(12);
     /// From here on a name changes its log in one command, and the metadata has what a restore needs.
     pub const GUARDED_RESTORES: Level = Level(13);
+    /// From here on the metadata has a schema id that was used, and brokers tell each other GUIDs.
+    pub const SCHEMA_IDS: Level = Level(13);
     /// One more than the newest, which a program has that is told to try a later one: see [`try_later_level`].
     pub const TRIAL: Level = Level(Level::NEWEST.0 + 1);
 

@@ -154,6 +154,15 @@ impl ClusterStatus {
         &self.health
     }
 
+    pub fn has_topic(&self, name: &str) -> bool {
+        self.newest.image.topics.values().any(|it| it.name == name)
+    }
+
+    /// For what the controllers cannot know.
+    pub fn add_warnings(&mut self, warnings: Vec<String>) {
+        self.health.warnings.extend(warnings);
+    }
+
     pub fn into_health(self) -> Health {
         self.health
     }

@@ -3,9 +3,10 @@
 use super::answers::{Answer, Form, print};
 use super::table::Table;
 use anyhow::{Context, bail};
-use control_api::calls::{AlterUsers, DescribeSecurity};
+use control_api::calls::{AlterUsers, CreateAcls, DescribeSecurity};
 use control_api::client::ControlClient;
 use control_api::security::UserSummary;
+use control_api::security::acl::Acl;
 use control_api::security::scram::{ScramCredential, ScramMechanism, UserChange};
 use process_support::printable::Printable;
 use serde_json::json;
@@ -40,6 +41,28 @@ pub async fn create_first_user(
     }
     let iterations = control_api::security::scram::ITERATIONS_MIN;
     create_user(client, name, password, &ScramMechanism::VALUES, iterations).await
+}
+
+/// Leaves an existing user as it is, with its ACLs. Returns whether it was created.
+pub async fn create_service_user(
+    client: &ControlClient,
+    name: &str,
+    password: &[u8],
+    acls: Vec<Acl>,
+) -> anyhow::Result<bool> {
+    let failed = || format!("cannot create user {}", Printable(name));
+    let known = mechanisms_of(client, name).await.with_context(failed)?;
+    if !known.is_empty() {
+        return Ok(false);
+    }
+    // First, so that a repeated command completes an interrupted one.
+    let results = client.call(CreateAcls(acls), CALL_TIME_MAX).await;
+    for result in results.with_context(failed)? {
+        result.with_context(failed)?;
+    }
+    let iterations = control_api::security::scram::ITERATIONS_MIN;
+    create_user(client, name, password, &ScramMechanism::VALUES, iterations).await?;
+    Ok(true)
 }
 
 /// Also replaces the password of an existing user. Its credentials for other mechanisms are deleted, so the old password stops working.

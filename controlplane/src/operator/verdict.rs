@@ -5,12 +5,13 @@ use process_support::printable::Printable;
 
 const MANUAL: &str = "docs/troubleshooting.md";
 /// These warnings stay until an operator acts, and are no reason to put off a restart.
-const LASTING_WARNINGS: [&str; 7] = [
+const LASTING_WARNINGS: [&str; 8] = [
     "audit mode",
     "backup paused",
     "limit",
     "lost copies",
     "optional TLS",
+    "registry",
     "slow link",
     "two secrets",
 ];
@@ -121,6 +122,7 @@ fn remedy(finding: &str) -> Option<&'static str> {
             "read that broker's log, and check its disk"
         }
         "disk full" if finding.contains("controller") => "free space on that controller's disk",
+        "registry" => "start that instance of the schema registry, and read its log",
         "blocked" => "run `millrace balancer` for the reasons",
         "backup" | "object store" => "check the object store, and read the brokers' logs",
         _ if finding.starts_with("mirror") => "run `millrace mirror status`",

@@ -4,6 +4,7 @@
 use crate::meta::protection::{is_guarded, refusal};
 use config_tables::Configs;
 use config_tables::deletion::{self, DeletionConfig, is_protected, shortened_by};
+use config_tables::schema_validation::USED_ID;
 use config_tables::topic_config::{MIN_ISR, TopicConfig, broker_configs};
 use control_api::ids::BrokerId;
 use control_api::image::{MetadataImage, TopicRecord};
@@ -12,8 +13,9 @@ use control_api::message::{ConfigChange, ConfigOperation, ConfigResource, Contro
 use control_api::partitions::new_topic_min_isr;
 use std::collections::BTreeMap;
 
-const CLUSTER_KEYS: [&str; 3] = [
+const CLUSTER_KEYS: [&str; 4] = [
     deletion::RETENTION_MS,
+    USED_ID,
     deletion::NEW_TOPIC_MIN_ISR,
     deletion::NEW_TOPIC_MIN_REPLICAS,
 ];
@@ -60,8 +62,13 @@ fn check_level(level: Level, name: &str) -> Result<(), ControlError> {
     let is_guard = name == deletion::PROTECTION
         || CLUSTER_KEYS[1..].contains(&name)
         || name.starts_with("confluent.");
-    if is_guard && level < Level::RETAINED_TOPICS {
-        let text = format!("{name} needs feature level {}", Level::RETAINED_TOPICS);
+    let needed = if name == USED_ID {
+        Level::SCHEMA_IDS
+    } else {
+        Level::RETAINED_TOPICS
+    };
+    if is_guard && level < needed {
+        let text = format!("{name} needs feature level {needed}");
         return Err(ControlError::InvalidConfig(text));
     }
     Ok(())

@@ -26,6 +26,7 @@ use kafka_client::connections::RESOURCE_TYPE as CONNECTIONS;
 use kafka_client::deleted_topics::RESOURCE_TYPE as DELETED_TOPIC;
 use kafka_client::permissions::RESOURCE_TYPE as PERMISSIONS;
 use kafka_client::purges::RESOURCE_TYPE as PURGE;
+use kafka_client::schemas::USED_ID_RESOURCE_TYPE as USED_SCHEMA_ID;
 use kafka_client::usage::RESOURCE_TYPE as USAGE;
 use std::collections::{BTreeMap, HashSet};
 use wire::messages::describe_configs::{
@@ -58,8 +59,14 @@ pub(crate) async fn handle<I: Io>(
         return private_resources::respond(context, (USAGE, cursor), page, answer).await;
     }
     if let Some(names) = private_resources::name(request, PERMISSIONS) {
-        let entries = super::describe_permissions::entries(&context.access, names);
+        let check = private_resources::first_key(request);
+        let entries =
+            super::describe_permissions::entries(context, &shard.image(), names, check).await;
         return private_resources::respond(context, (PERMISSIONS, ""), entries, answer).await;
+    }
+    if let Some(id) = private_resources::name(request, USED_SCHEMA_ID) {
+        let entries = super::used_schema_id::raise(&shard.services, &context.access, id).await;
+        return private_resources::respond(context, (USED_SCHEMA_ID, ""), entries, answer).await;
     }
     if let Some(id) = private_resources::name(request, DELETED_TOPIC) {
         let files = (&*shard.placement.retained, shard.data.as_path());

@@ -142,6 +142,10 @@ pub(crate) async fn handle<I: Io>(
         version: context.version(),
         successors: services.lease.successors().if_any(),
     };
+    if matches!(wanted, Wanted::All) {
+        let names = image.topics.values().map(|it| it.name.as_str());
+        (access.record_listing(context.peer.address.ip(), names)).await;
+    }
     let may_describe = |name: &str| match wanted {
         Wanted::All => access.may_silently(Operation::Describe, ResourceType::Topic, name),
         Wanted::Named(_) | Wanted::Identified(_) | Wanted::Invalid(_) => access.allows(name),

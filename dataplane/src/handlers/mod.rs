@@ -72,6 +72,7 @@ pub(crate) mod sync_group;
 pub(crate) mod txn_offset_commit;
 pub(crate) mod unregister_broker;
 pub(crate) mod update_features;
+mod used_schema_id;
 pub(crate) mod write_txn_markers;
 
 mod acl_fields;

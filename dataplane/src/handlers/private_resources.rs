@@ -23,6 +23,11 @@ pub(super) fn name<'a>(request: &DescribeConfigsRequest<'a>, resource_type: i8) 
     is_ours.then_some(resource.resource_name)
 }
 
+pub(super) fn first_key<'a>(request: &DescribeConfigsRequest<'a>) -> Option<&'a str> {
+    let resource = request.resources.iter().next()?;
+    resource.configuration_keys?.iter().next()
+}
+
 pub(super) async fn respond(
     context: &RequestContext<'_>,
     (resource_type, resource_name): (i8, &str),

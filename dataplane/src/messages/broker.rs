@@ -31,6 +31,12 @@ pub enum BrokerRequest {
         name: String,
         is_prefix: bool,
     },
+    /// As `ListSchemaIds`, with each id's GUID. Level 13.
+    ListSchemas {
+        topic: TopicId,
+        name: String,
+        is_prefix: bool,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -46,6 +52,7 @@ pub enum BrokerResponse {
     Backup(BackupResponse),
     Probed(ProbeResponse),
     SchemaIds(Vec<i32>),
+    Schemas(Vec<(i32, [u8; 16])>),
 }
 
 /// What a peer knows about the broker that probes it. New variants go last.
@@ -82,6 +89,7 @@ control_api::formats! {
         182 Probe { broker: RegisteredBroker, topics: Vec<TopicId> },
         180 Backup(BackupRequest),
         178 ListSchemaIds { topic: TopicId, name: String, is_prefix: bool },
+        176 ListSchemas { topic: TopicId, name: String, is_prefix: bool },
     }
 }
 
@@ -95,6 +103,7 @@ control_api::formats! {
         181 Backup(BackupResponse),
         179 Probed(ProbeResponse),
         177 SchemaIds(Vec<i32>),
+        175 Schemas(Vec<(i32, [u8; 16])>),
     }
     below 12 write compat::downgrade;
 }

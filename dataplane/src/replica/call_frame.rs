@@ -178,6 +178,21 @@ mod tests {
     }
 
     #[test]
+    fn a_lookup_of_guids_keeps_its_format() {
+        let request = BrokerRequest::ListSchemas {
+            topic: PARTITION.0,
+            name: "a-value".to_owned(),
+            is_prefix: true,
+        };
+        let response = BrokerResponse::Schemas(vec![(258, [5; 16])]);
+        let golden = [
+            "000000230000000000000009b00107070707070707070707070707070707612d76616c7565ff01",
+            "000000260000000000000009af010201000005050505050505050505050505050505ecffffff01000000",
+        ];
+        assert_eq!([checked_hex(request), checked_hex(response)], golden);
+    }
+
+    #[test]
     fn a_lookup_of_schema_ids_keeps_its_format() {
         let request = BrokerRequest::ListSchemaIds {
             topic: PARTITION.0,

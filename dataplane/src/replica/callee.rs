@@ -80,6 +80,7 @@ impl<I: Io> Callee<I> {
             BrokerRequest::Admit(_) => (1, ErrorCode::CoordinatorNotAvailable),
             BrokerRequest::Append { .. }
             | BrokerRequest::ListEnds(_)
+            | BrokerRequest::ListSchemas { .. }
             | BrokerRequest::ListSchemaIds { .. } => (1, ErrorCode::BrokerNotAvailable),
             BrokerRequest::WriteMarkers(it) => {
                 (1 + it.markers.len(), ErrorCode::BrokerNotAvailable)
@@ -156,7 +157,19 @@ async fn handle<I: Io>(shard: &Shard<I>, request: BrokerRequest) -> BrokerRespon
             name,
             is_prefix,
         } => match crate::shard::schema_ids::list_here(shard, topic, &name, is_prefix).await {
-            Ok(ids) => BrokerResponse::SchemaIds(ids),
+            Ok(schemas) => {
+                let mut ids = Vec::from_iter(schemas.iter().map(|it| it.0));
+                ids.sort_unstable();
+                BrokerResponse::SchemaIds(ids)
+            }
+            Err(error) => BrokerResponse::Failed(error.code()),
+        },
+        BrokerRequest::ListSchemas {
+            topic,
+            name,
+            is_prefix,
+        } => match crate::shard::schema_ids::list_here(shard, topic, &name, is_prefix).await {
+            Ok(schemas) => BrokerResponse::Schemas(schemas),
             Err(error) => BrokerResponse::Failed(error.code()),
         },
         BrokerRequest::Probe { broker, topics } => {

@@ -8,10 +8,12 @@ use crate::io::Io;
 use crate::security::authorizer::{Acls, Authorizer, Denial, Grants, Requester, TopicViewer};
 use crate::security::usage::Usage;
 use crate::shard::Shard;
+use crate::task::pace::Pace;
 use control_api::audit::Actor;
 use control_api::backup::is_hidden;
 use control_api::readers::ReaderPolicy;
-use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
+use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType, WILDCARD};
+use std::net::IpAddr;
 use wire::ApiKey;
 
 /// The main permission of an API, as the API table declares it.
@@ -20,6 +22,8 @@ pub enum Rule {
     Open,
     Needs(Operation, ResourceType),
 }
+
+type Permission<'a> = (Operation, ResourceType, &'a str);
 
 #[derive(Clone, Copy)]
 pub struct Access<'a> {
@@ -97,16 +101,78 @@ impl<'a> Access<'a> {
         let is_allowed = !is_hidden_topic(kind, name)
             && (self.authorizer).is_none_or(|it| self.check(it, operation, kind, name));
         if is_allowed {
-            let client = || {
-                (
-                    self.peer.principal().as_str(),
-                    self.client_id.unwrap_or_default(),
-                )
-            };
-            self.usage
-                .record(&self.peer.uses, (operation, kind, name), client);
+            self.record((operation, kind, name));
         }
         is_allowed
+    }
+
+    #[inline]
+    fn record(&self, permission: Permission<'_>) {
+        let client = || {
+            (
+                self.peer.principal().as_str(),
+                self.client_id.unwrap_or_default(),
+            )
+        };
+        self.usage.record(&self.peer.uses, permission, client);
+    }
+
+    /// As [`Access::grants`], for this principal at another address. The operation that it
+    /// `needs` there is recorded or audited.
+    pub(crate) fn grants_at(
+        &self,
+        address: IpAddr,
+        (kind, name): (ResourceType, &str),
+        needs: Option<Operation>,
+    ) -> Grants {
+        if is_hidden_topic(kind, name) {
+            return Grants::default();
+        }
+        let mut grants = Grants::ALL;
+        if let Some(authorizer) = self.authorizer {
+            let requester = Requester {
+                address,
+                ..requester(self.peer)
+            };
+            let by_acls = authorizer.grants(&self.shard.acls(), requester, kind, name);
+            if let Some(operation) = needs.filter(|it| !by_acls.allows(*it)) {
+                self.audit(authorizer, address, (operation, kind, name), by_acls);
+            }
+            if !authorizer.only_audits() {
+                grants = by_acls;
+            }
+        }
+        if let Some(operation) = needs.filter(|it| grants.allows(*it)) {
+            self.record((operation, kind, name));
+        }
+        grants
+    }
+
+    /// Records a listing of these topics as a use of the topic `*`. Many clients list topics that
+    /// they do not need, so the audit mode logs only a list that the ACLs would leave empty.
+    pub(crate) async fn record_listing(&self, address: IpAddr, topics: impl Iterator<Item = &str>) {
+        let permission = (Operation::Describe, ResourceType::Topic, WILDCARD);
+        self.record(permission);
+        let Some(authorizer) = self.authorizer.filter(|it| it.only_audits()) else {
+            return;
+        };
+        let acls = self.shard.acls();
+        let viewer = authorizer.viewer(Requester {
+            address,
+            ..requester(self.peer)
+        });
+        let mut pace = Pace::default();
+        let mut has_topics = false;
+        for topic in topics {
+            if viewer.may_describe(&acls, topic) {
+                return;
+            }
+            has_topics = true;
+            pace.step().await;
+        }
+        if has_topics {
+            self.audit(authorizer, address, permission, Grants::default());
+        }
     }
 
     /// As [`Access::may`], without an audit line.
@@ -175,18 +241,33 @@ impl<'a> Access<'a> {
         if grants.allows(operation) {
             return true;
         }
+        let address = self.peer.address.ip();
+        self.audit(authorizer, address, (operation, kind, name), grants);
+        authorizer.only_audits()
+    }
+
+    fn audit(
+        &self,
+        authorizer: &Authorizer,
+        address: IpAddr,
+        (operation, resource_type, name): Permission<'_>,
+        grants: Grants,
+    ) {
         let denial = Denial {
-            requester: requester(self.peer),
+            requester: Requester {
+                address,
+                ..requester(self.peer)
+            },
+            via: Some(self.peer.address.ip()).filter(|it| *it != address),
             listener: &self.peer.listener.name,
             client_id: self.client_id,
             api: self.api,
             operation,
-            resource_type: kind,
+            resource_type,
             name,
             is_explicit: grants.denies_explicitly(operation),
         };
         self.shard.audit(authorizer, self.peer, &denial);
-        authorizer.only_audits()
     }
 }
 

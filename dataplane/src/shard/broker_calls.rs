@@ -62,6 +62,7 @@ impl Class {
             BrokerRequest::Append { .. }
             | BrokerRequest::ListEnds(_)
             | BrokerRequest::ListSchemaIds { .. }
+            | BrokerRequest::ListSchemas { .. }
             | BrokerRequest::Backup(_) => Class::ShareGroups,
         }
     }

@@ -4,6 +4,7 @@ use crate::io::Instant;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use wire::schema_id::SchemaId;
 
 /// An id that was deleted for good stays valid this long.
 const REFRESH_MS: u64 = 60_000;
@@ -18,7 +19,7 @@ pub(super) struct Subjects {
 
 struct Entry {
     refresh_at: Instant,
-    ids: Rc<[i32]>,
+    ids: Rc<[SchemaId]>,
 }
 
 #[derive(Default)]
@@ -26,7 +27,7 @@ pub(super) struct SchemaCache(RefCell<BTreeMap<Subjects, Entry>>);
 
 impl SchemaCache {
     /// The sorted ids, and whether the caller should refresh them. Meanwhile others use these.
-    pub(super) fn get(&self, subjects: &Subjects, now: Instant) -> Option<(Rc<[i32]>, bool)> {
+    pub(super) fn get(&self, subjects: &Subjects, now: Instant) -> Option<(Rc<[SchemaId]>, bool)> {
         let mut entries = self.0.borrow_mut();
         let entry = entries.get_mut(subjects)?;
         let is_due = now >= entry.refresh_at;
@@ -36,7 +37,7 @@ impl SchemaCache {
         Some((entry.ids.clone(), is_due))
     }
 
-    pub(super) fn insert(&self, subjects: Subjects, ids: Rc<[i32]>, now: Instant) {
+    pub(super) fn insert(&self, subjects: Subjects, ids: Rc<[SchemaId]>, now: Instant) {
         let mut entries = self.0.borrow_mut();
         if entries.len() >= SUBJECTS_MAX {
             entries.clear();

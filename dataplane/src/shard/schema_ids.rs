@@ -14,8 +14,11 @@ use crate::partition::admission::slow_steps::{Prepared, SchemaCheck, SlowStep};
 use crate::task::select;
 use config_tables::schema_validation::Strategy;
 use control_api::ids::TopicId;
+use control_api::level::Level;
+use kafka_client::schemas::Guid;
 use std::rc::Rc;
 use wire::ErrorCode;
+use wire::schema_id::SchemaId;
 
 const LOOKUP_MS_MAX: u64 = 5_000;
 
@@ -83,7 +86,7 @@ async fn ids_of<I: Io>(
     shard: &Shard<I>,
     subjects: Subjects,
     must_ask: bool,
-) -> Result<Rc<[i32]>, ErrorCode> {
+) -> Result<Rc<[SchemaId]>, ErrorCode> {
     let now = shard.io.now();
     let known = shard.schema_cache.get(&subjects, now).filter(|_| !must_ask);
     if let Some((ids, false)) = known {
@@ -95,8 +98,9 @@ async fn ids_of<I: Io>(
         ask(shard, &subjects),
     );
     match asking.await.unwrap_or(Err(ErrorCode::RequestTimedOut)) {
-        Ok(ids) => {
-            let ids = Rc::<[i32]>::from(ids);
+        Ok(mut ids) => {
+            ids.sort_unstable();
+            let ids = Rc::<[SchemaId]>::from(ids);
             shard.schema_cache.insert(subjects, ids.clone(), now);
             Ok(ids)
         }
@@ -105,7 +109,7 @@ async fn ids_of<I: Io>(
     }
 }
 
-async fn ask<I: Io>(shard: &Shard<I>, subjects: &Subjects) -> Result<Vec<i32>, ErrorCode> {
+async fn ask<I: Io>(shard: &Shard<I>, subjects: &Subjects) -> Result<Vec<SchemaId>, ErrorCode> {
     let find = || shard.partitions.topic_named(kafka_client::schemas::TOPIC);
     if find().is_none() {
         let refreshed = internal_client::refresh_metadata(shard).await;
@@ -116,16 +120,29 @@ async fn ask<I: Io>(shard: &Shard<I>, subjects: &Subjects) -> Result<Vec<i32>, E
     };
     let Subjects { name, is_prefix } = subjects.clone();
     let leader = internal_client::leader_of(shard, (topic, 0))?;
+    let both = |schemas: Vec<(i32, Guid)>| {
+        let schemas = schemas.into_iter();
+        Vec::from_iter(schemas.flat_map(|(id, guid)| [SchemaId::Id(id), SchemaId::Guid(guid)]))
+    };
     if leader == shard.broker {
-        return list_here(shard, topic, &name, is_prefix).await;
+        return list_here(shard, topic, &name, is_prefix).await.map(both);
     }
-    let request = BrokerRequest::ListSchemaIds {
-        topic,
-        name,
-        is_prefix,
+    let request = if shard.image().feature_level >= Level::SCHEMA_IDS {
+        BrokerRequest::ListSchemas {
+            topic,
+            name,
+            is_prefix,
+        }
+    } else {
+        BrokerRequest::ListSchemaIds {
+            topic,
+            name,
+            is_prefix,
+        }
     };
     match internal_client::call(shard, leader, &request, LOOKUP_MS_MAX).await? {
-        BrokerResponse::SchemaIds(ids) => Ok(ids),
+        BrokerResponse::Schemas(schemas) => Ok(both(schemas)),
+        BrokerResponse::SchemaIds(ids) => Ok(Vec::from_iter(ids.into_iter().map(SchemaId::Id))),
         _ => Err(ErrorCode::BrokerNotAvailable),
     }
 }
@@ -136,7 +153,7 @@ pub(crate) async fn list_here<I: Io>(
     topic: TopicId,
     name: &str,
     is_prefix: bool,
-) -> Result<Vec<i32>, ErrorCode> {
+) -> Result<Vec<(i32, Guid)>, ErrorCode> {
     let owner = internal_client::owner_of(shard, internal_client::key_of((topic, 0)))?;
     (shard.schema_index)
         .ids((&shard.peers, owner), topic, name, is_prefix)

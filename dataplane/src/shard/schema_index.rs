@@ -1,4 +1,4 @@
-//! On the leader of `_schemas`: the id of each version of each subject. It is read when asked for.
+//! On the leader of `_schemas`: the id and the GUID of each version. It is read when asked for.
 
 use super::peers::Peers;
 use super::question::Question;
@@ -9,7 +9,7 @@ use crate::partition::reading::fetch::{PartitionRead, ReadLimit, ReadOutcome};
 use crate::partition::{Isolation, OffsetQuery};
 use control_api::ids::TopicId;
 use kafka_client::records::{AbortedFilter, read_records};
-use kafka_client::schemas::VersionId;
+use kafka_client::schemas::{Guid, VersionId};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -25,18 +25,18 @@ pub(crate) struct SchemaIndex(RefCell<Index>);
 struct Index {
     topic: Option<TopicId>,
     next_offset: i64,
-    ids: BTreeMap<(String, i32), i32>,
+    ids: BTreeMap<(String, i32), (i32, Guid)>,
 }
 
 impl SchemaIndex {
-    /// The sorted ids of a subject, or of all with this prefix. `owner` leads the partition.
+    /// The ids of a subject, or of all with this prefix. `owner` leads the partition.
     pub(crate) async fn ids<I: Io>(
         &self,
         (peers, owner): (&Peers<I>, ShardId),
         topic: TopicId,
         name: &str,
         is_prefix: bool,
-    ) -> Result<Vec<i32>, ErrorCode> {
+    ) -> Result<Vec<(i32, Guid)>, ErrorCode> {
         let key = PartitionKey {
             topic,
             partition: 0,
@@ -73,13 +73,8 @@ impl SchemaIndex {
         let index = self.0.borrow();
         let matches = |subject: &str| subject == name || is_prefix && subject.starts_with(name);
         let later = index.ids.range((name.to_owned(), i32::MIN)..);
-        let mut ids = Vec::from_iter(
-            later
-                .take_while(|(it, _)| matches(&it.0))
-                .map(|(_, id)| *id),
-        );
-        ids.sort_unstable();
-        Ok(ids)
+        let own = later.take_while(|(it, _)| matches(&it.0));
+        Ok(Vec::from_iter(own.map(|(_, id)| *id)))
     }
 }
 
@@ -120,7 +115,7 @@ impl Index {
             let key = fetched.record.key.filter(|_| fetched.offset >= first);
             if let Some(found) = key.and_then(|it| VersionId::of_record(it, fetched.record.value)) {
                 let version = (found.subject, found.version);
-                match found.id {
+                match found.schema {
                     Some(id) => self.ids.insert(version, id),
                     None => self.ids.remove(&version),
                 };

@@ -85,7 +85,8 @@ impl<I: Io> TransactionRouter<I> {
                 | BrokerResponse::Ends(_)
                 | BrokerResponse::Backup(_)
                 | BrokerResponse::Probed(_)
-                | BrokerResponse::SchemaIds(_),
+                | BrokerResponse::SchemaIds(_)
+                | BrokerResponse::Schemas(_),
             )
             | Err(CallError::Unreachable | CallError::Overloaded | CallError::TimedOut) => {
                 Err(ErrorCode::CoordinatorNotAvailable)
@@ -315,7 +316,8 @@ fn marker_results(outcome: Result<BrokerResponse, CallError>, count: usize) -> V
             | BrokerResponse::Ends(_)
             | BrokerResponse::Backup(_)
             | BrokerResponse::Probed(_)
-            | BrokerResponse::SchemaIds(_),
+            | BrokerResponse::SchemaIds(_)
+            | BrokerResponse::Schemas(_),
         )
         | Err(CallError::Unreachable | CallError::Overloaded | CallError::TooLarge) => {
             ErrorCode::BrokerNotAvailable

@@ -9,12 +9,15 @@ use self::response::{Reply, Responses};
 use self::routes::Call;
 use crate::access::{Authenticator, Caller};
 use crate::error::{Code, Outcome, require};
+use crate::schema::worker::as_one_request;
 use crate::state::State;
 use crate::store::{Snapshot, Store};
+use axum::Extension;
 use axum::body::{HttpBody, to_bytes};
 use axum::extract::{self, Request};
 use axum::http::{HeaderMap, header};
 use axum::response::{IntoResponse, Response};
+use process_support::scrapers::{Budget, HttpClient};
 use prometheus::IntCounterVec;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,14 +31,23 @@ pub const CHALLENGE: &str = "Basic realm=\"Millrace\"";
 const BODY_BYTES_MAX: usize = 4 << 20;
 /// Smaller bodies need no share of the next, so slow uploads cannot hold them up.
 const SMALL_BODY_BYTES_MAX: usize = 32 << 10;
-const LARGE_BODIES_MAX: usize = 16;
+const LARGE_BODY_BYTES_MAX: usize = 64 << 20;
 const BODY_TIME_MAX: Duration = Duration::from_secs(30);
+const QUEUE_TIME_MAX: Duration = Duration::from_secs(20);
+
+/// Each has workers of its own, so that no lookup waits for a check.
+#[derive(Clone, Copy)]
+enum Work {
+    Lookup,
+    Check,
+}
 
 pub(crate) struct Registry {
     pub(crate) store: Store,
     authenticator: Authenticator,
-    large_bodies: Semaphore,
-    computations: Arc<Semaphore>,
+    large_bodies: Budget,
+    lookups: Arc<Semaphore>,
+    checks: Arc<Semaphore>,
     unsent: Responses,
     responses: IntCounterVec,
 }
@@ -51,37 +63,48 @@ impl Registry {
         Registry {
             store,
             authenticator,
-            large_bodies: Semaphore::new(LARGE_BODIES_MAX),
-            computations: Arc::new(Semaphore::new(threads)),
+            large_bodies: Budget::new(LARGE_BODY_BYTES_MAX),
+            lookups: Arc::new(Semaphore::new(threads)),
+            checks: Arc::new(Semaphore::new(threads.div_ceil(2))),
             unsent: Responses::new(),
             responses,
         }
     }
 
-    pub(crate) async fn authenticate(&self, headers: &HeaderMap) -> Outcome<Caller> {
+    pub(crate) async fn authenticate(
+        &self,
+        client: &HttpClient,
+        headers: &HeaderMap,
+    ) -> Outcome<Caller> {
         self.authenticator
-            .authenticate(headers.get(header::AUTHORIZATION))
+            .authenticate(client.address, headers.get(header::AUTHORIZATION))
             .await
     }
 
     /// Runs what parses schemas, off the threads that serve lookups.
     async fn compute<T: Send + 'static>(
         &self,
+        kind: Work,
         snapshot: &Arc<Snapshot>,
         work: impl FnOnce(&State) -> Outcome<T> + Send + 'static,
     ) -> Outcome<T> {
-        let permit = self.computations.clone().acquire_owned().await;
+        let workers = match kind {
+            Work::Lookup => &self.lookups,
+            Work::Check => &self.checks,
+        };
+        let permit = timeout(QUEUE_TIME_MAX, workers.clone().acquire_owned()).await;
+        let permit = permit.map_err(|_| Code::Busy.error("Too many schemas are waiting."))?;
         let snapshot = snapshot.clone();
         let working = tokio::task::spawn_blocking(move || {
             let _permit = permit;
-            work(&snapshot.state)
+            as_one_request(|| work(&snapshot.state))
         });
         working.await.map_err(|error| Code::Internal.error(error))?
     }
 
-    async fn serve(&self, request: Request) -> Outcome<Reply> {
+    async fn serve(&self, client: &HttpClient, request: Request) -> Outcome<Reply> {
         let (parts, body) = request.into_parts();
-        let caller = self.authenticate(&parts.headers).await?;
+        let caller = self.authenticate(client, &parts.headers).await?;
         // A web page can send a form or plain text to any address, but not JSON.
         let media_type = parts
             .headers
@@ -102,16 +125,21 @@ impl Registry {
         if length > Some(BODY_BYTES_MAX as u64) {
             return Err(too_large());
         }
-        let mut _permit = None;
-        if length.is_none_or(|it| it > SMALL_BODY_BYTES_MAX as u64) {
-            _permit = Some(self.large_bodies.acquire().await);
+        let mut _share = None;
+        let bytes = length.map_or(BODY_BYTES_MAX, |it| it as usize);
+        if bytes > SMALL_BODY_BYTES_MAX {
+            let taking = self.large_bodies.take(bytes as u32, client, BODY_TIME_MAX);
+            let busy = || Code::Busy.error("Too many large requests are being received.");
+            _share = Some(client.receive(taking).await.ok_or_else(busy)?);
         }
-        let body = timeout(BODY_TIME_MAX, to_bytes(body, BODY_BYTES_MAX)).await;
+        let receiving = timeout(BODY_TIME_MAX, to_bytes(body, BODY_BYTES_MAX));
+        let body = client.receive(receiving).await;
         let body = body.map_err(|_| Code::RequestTimeout.error("The body has not arrived."))?;
         let segments = request::segments(parts.uri.path())?;
         let path = Vec::from_iter(segments.iter().map(String::as_str));
         let call = Call {
             registry: self,
+            client,
             caller,
             query: Query::parse(parts.uri.query()),
             body: &body.map_err(|_| too_large())?,
@@ -122,11 +150,13 @@ impl Registry {
 
 pub(crate) async fn handle(
     extract::State(registry): extract::State<Arc<Registry>>,
+    Extension(client): Extension<HttpClient>,
     request: Request,
 ) -> Response {
-    let reply = registry.serve(request).await;
-    let response = reply.and_then(|it| registry.unsent.write(it));
-    let response = response.into_response();
+    let response = match registry.serve(&client, request).await {
+        Ok(reply) => registry.unsent.write(&client, reply).await.into_response(),
+        Err(error) => error.into_response(),
+    };
     (registry
         .responses
         .with_label_values(&[response.status().as_str()]))

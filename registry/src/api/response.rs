@@ -5,38 +5,34 @@ use crate::error::{ApiError, Code, Outcome};
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
+use process_support::scrapers::{Budget, HttpClient, Share};
 use serde_json::{Value, json};
 use std::convert::Infallible;
-use std::sync::Arc;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use std::time::Duration;
 
 /// Each connection may have so much unsent, so large responses cannot hold up small ones.
 const SMALL_BYTES_MAX: usize = 32 << 10;
 /// For all larger ones together.
 const LARGE_BYTES_MAX: usize = 64 << 20;
 const LISTINGS_MAX: usize = 8;
+const LISTING_WAIT_MAX: Duration = Duration::from_secs(20);
 
 pub(super) enum Reply {
     Json(Value),
     /// The text of a schema.
     Text(String),
     /// An array, whose items are made as the client reads them.
-    Listing(Listing, Box<dyn Iterator<Item = Value> + Send>),
-}
-
-/// The right to hold the keys of one listing, and the snapshot that they belong to.
-pub(super) struct Listing {
-    _permit: OwnedSemaphorePermit,
+    Listing(Share, Box<dyn Iterator<Item = Value> + Send>),
 }
 
 pub(super) struct Responses {
-    large_bytes: Arc<Semaphore>,
-    listings: Arc<Semaphore>,
+    large_bytes: Budget,
+    listings: Budget,
 }
 
 struct Counted {
     text: String,
-    _permit: OwnedSemaphorePermit,
+    _share: Share,
 }
 
 impl AsRef<[u8]> for Counted {
@@ -52,19 +48,18 @@ fn busy() -> ApiError {
 impl Responses {
     pub(super) fn new() -> Responses {
         Responses {
-            large_bytes: Arc::new(Semaphore::new(LARGE_BYTES_MAX)),
-            listings: Arc::new(Semaphore::new(LISTINGS_MAX)),
+            large_bytes: Budget::new(LARGE_BYTES_MAX),
+            listings: Budget::new(LISTINGS_MAX),
         }
     }
 
-    pub(super) fn begin_listing(&self) -> Outcome<Listing> {
-        let permit = self.listings.clone().try_acquire_owned();
-        Ok(Listing {
-            _permit: permit.map_err(|_| busy())?,
-        })
+    /// The right to hold the keys of one listing.
+    pub(super) async fn begin_listing(&self, client: &HttpClient) -> Outcome<Share> {
+        let share = self.listings.take(1, client, LISTING_WAIT_MAX).await;
+        share.ok_or_else(busy)
     }
 
-    pub(super) fn write(&self, reply: Reply) -> Outcome<Response> {
+    pub(super) async fn write(&self, client: &HttpClient, reply: Reply) -> Outcome<Response> {
         let text = match reply {
             Reply::Json(value) => value.to_string(),
             Reply::Text(text) => text,
@@ -74,16 +69,17 @@ impl Responses {
             return Ok(respond(text.into()));
         }
         let count = text.len().min(LARGE_BYTES_MAX) as u32;
-        let permit = self.large_bytes.clone().try_acquire_many_owned(count);
+        // The text takes its memory already, so it cannot wait.
+        let share = self.large_bytes.take(count, client, Duration::ZERO).await;
         let counted = Counted {
             text,
-            _permit: permit.map_err(|_| busy())?,
+            _share: share.ok_or_else(busy)?,
         };
         Ok(respond(Bytes::from_owner(counted).into()))
     }
 }
 
-fn stream(listing: Listing, items: impl Iterator<Item = Value> + Send + 'static) -> Body {
+fn stream(listing: Share, items: impl Iterator<Item = Value> + Send + 'static) -> Body {
     let item = |(index, it): (usize, Value)| format!("{}{it}", if index == 0 { "" } else { "," });
     let texts = ["[".to_owned()].into_iter();
     let mut texts = (texts.chain(items.enumerate().map(item))).chain(["]".to_owned()]);

@@ -1,22 +1,24 @@
 //! The operations of the API, each with its permission.
 
-use super::Registry;
 use super::request::{self, Query};
 use super::response::Reply;
+use super::{Registry, Work};
 use crate::access::Caller;
 use crate::changes::{self, Candidate, Plan, Registration, version_json};
 use crate::error::{Code, Outcome, require};
 use crate::record::Mode;
-use crate::schema::{Definition, REFERENCES_MAX, SchemaType};
+use crate::schema::{Definition, REFERENCES_MAX, SchemaType, worker};
 use crate::state::{State, Version};
 use crate::store::Snapshot;
 use control_api::security::acl::Operation;
+use process_support::scrapers::HttpClient;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(super) struct Call<'a> {
     pub(super) registry: &'a Registry,
+    pub(super) client: &'a HttpClient,
     pub(super) caller: Caller,
     pub(super) query: Query,
     pub(super) body: &'a [u8],
@@ -77,6 +79,8 @@ impl Call<'_> {
     }
 
     async fn list_subjects(&self) -> Outcome<Value> {
+        self.caller.record_listing().await?;
+        let _listing = self.registry.unsent.begin_listing(self.client).await?;
         let snapshot = self.registry.store.current().await?;
         let mut is_deleted_by_subject = BTreeMap::new();
         for (subject, version) in snapshot
@@ -93,8 +97,9 @@ impl Call<'_> {
     }
 
     async fn list_schemas(&self) -> Outcome<Reply> {
+        self.caller.record_listing().await?;
+        let listing = self.registry.unsent.begin_listing(self.client).await?;
         let snapshot = self.registry.store.current().await?;
-        let listing = self.registry.unsent.begin_listing()?;
         let state = &snapshot.state;
         let versions = state.versions_with_prefix(self.query.subject_prefix());
         let mut versions = Vec::from_iter(versions.filter(|it| self.query.shows(it.1.is_deleted)));
@@ -145,9 +150,12 @@ impl Call<'_> {
     async fn by_id_in(&self, snapshot: Arc<Snapshot>, id: i32, rest: &[&str]) -> Outcome<Reply> {
         let uses = Vec::from_iter(snapshot.state.uses_of(id));
         require!(!uses.is_empty(), SchemaNotFound, "Schema {id} not found.");
+        let first = uses[0].0;
         let mut uses = self.caller.visible(uses, |it| it.0).await?;
+        // One subject is enough, so only that one is recorded or audited.
+        let subject = uses.first().map_or(first, |it| it.0);
         require!(
-            !uses.is_empty(),
+            self.caller.may(Operation::Describe, Some(subject)).await? && !uses.is_empty(),
             Denied,
             "User {} needs Describe on the topic of a subject with this id.",
             self.caller.name()
@@ -214,13 +222,14 @@ impl Call<'_> {
             return Ok(definition);
         }
         let serializing = move |state: &State| {
-            let schema = state
-                .parse(&definition)
-                .map_err(|error| Code::InvalidSchema.error(error))?;
-            definition.text = schema.descriptor().unwrap_or_default();
+            let invalid = |error| Code::InvalidSchema.error(error);
+            let source = state.source(&definition).map_err(invalid)?;
+            definition.text = worker::describe(source)?.map_err(invalid)?;
             Ok(definition)
         };
-        self.registry.compute(snapshot, serializing).await
+        self.registry
+            .compute(Work::Lookup, snapshot, serializing)
+            .await
     }
 
     /// An error about a reference could otherwise tell what its subject has.
@@ -259,7 +268,11 @@ impl Call<'_> {
         };
         let version = match exact {
             Some(version) => version,
-            None => self.registry.compute(&snapshot, finding).await?,
+            None => {
+                self.registry
+                    .compute(Work::Lookup, &snapshot, finding)
+                    .await?
+            }
         };
         let formatted = self.formatted(&snapshot, version).await?;
         let response = version_json(&snapshot.state, subject, version, &formatted);
@@ -280,9 +293,12 @@ impl Call<'_> {
                 Some(None) => state.version(&subject, None, false).ok(),
                 None => None,
             };
-            Ok(Candidate::new(state, &definition)?.problems(state, &subject, only))
+            Candidate::new(state, &definition)?.problems(state, &subject, only)
         };
-        let problems = self.registry.compute(&snapshot, checking).await?;
+        let problems = self
+            .registry
+            .compute(Work::Check, &snapshot, checking)
+            .await?;
         let mut response = json!({"is_compatible": problems.is_empty()});
         if self.query.has("verbose") {
             response["messages"] = problems.into();
@@ -301,9 +317,20 @@ impl Call<'_> {
         if let Some(response) = changes::repeat_exactly(&snapshot.state, subject, &registration) {
             return Ok(response);
         }
-        let name = subject.to_owned();
         let descriptor = registration.definition.as_descriptor();
-        let registering = move |state: &State| changes::register(state, &name, &registration);
+        let request = Arc::new((subject.to_owned(), registration));
+        if request.1.id.is_none() {
+            let request = request.clone();
+            let finding = move |state: &State| changes::repeat(state, &request.0, &request.1);
+            if let Some(response) = self
+                .registry
+                .compute(Work::Lookup, &snapshot, finding)
+                .await?
+            {
+                return Ok(with_descriptor(response, descriptor));
+            }
+        }
+        let registering = move |state: &State| changes::register(state, &request.0, &request.1);
         let changing = self.change_from(snapshot, "register", Some(subject), registering);
         let response = changing.await?;
         Ok(with_descriptor(response, descriptor))
@@ -391,7 +418,7 @@ impl Call<'_> {
         let first = decide.clone();
         let plan = self
             .registry
-            .compute(&snapshot, move |state| first(state))
+            .compute(Work::Check, &snapshot, move |state| first(state))
             .await?;
         if plan.records.is_empty() {
             return Ok(plan.response);

@@ -199,3 +199,18 @@ fn a_default_rule_of_another_registry_blocks_new_schemas_until_its_config_is_del
         assert_eq!(registry.register("a", r#""long""#)["version"], 2);
     }
 }
+
+#[test]
+fn a_new_schema_is_compared_only_with_those_that_have_its_names() {
+    let mut registry = Registry::default();
+    let text = |name: &str| json!({"type": "record", "name": name, "fields": []}).to_string();
+    for name in ["A", "B", "shop.B"] {
+        registry.register(name, &text(name));
+    }
+    let definition = Definition {
+        text: r#"{"name": "B", "namespace": "shop", "fields": [], "type": "record"}"#.to_owned(),
+        ..Definition::default()
+    };
+    assert_eq!(Vec::from_iter(registry.state.ids_like(&definition)), [3]);
+    assert_eq!(registry.register("other", &definition.text)["id"], 3);
+}

@@ -146,13 +146,10 @@ impl<'a> Decoder<'a> {
     }
 
     fn push_bytes(&mut self, schema: &Schema, bytes: &[u8]) -> Result<()> {
-        let Schema::Decimal(decimal) = schema else {
-            return self.push(String::from_iter(bytes.iter().copied().map(char::from)));
+        let decimal = match schema {
+            Schema::Decimal(it) if bytes.len().max(it.scale) <= DECIMAL_DIGITS_MAX => it,
+            _ => return self.push(String::from_iter(bytes.iter().copied().map(char::from))),
         };
-        ensure!(
-            bytes.len().max(decimal.scale) <= DECIMAL_DIGITS_MAX,
-            "a decimal is too long"
-        );
         let number = BigDecimal::new(BigInt::from_signed_bytes_be(bytes), decimal.scale as i64);
         self.push(number.to_plain_string())
     }
@@ -200,7 +197,8 @@ impl<'a> Decoder<'a> {
                 self.push_float(number)
             }
             Encoded::Primitive("string") => {
-                self.bytes().and_then(|it| self.push(str::from_utf8(it)?))
+                // Java also replaces what is not UTF-8.
+                (self.bytes()).and_then(|it| self.push(String::from_utf8_lossy(it)))
             }
             Encoded::Primitive(_) => self.bytes().and_then(|it| self.push_bytes(schema, it)),
             Encoded::Fixed(fixed) => self

@@ -73,6 +73,7 @@ impl Definitions {
         let mut form = Vec::new();
         while let Some(mut next) = waiting.pop() {
             take_used(&mut next, &mut self, &mut waiting);
+            spell_as_java(&mut next);
             form.push(next);
         }
         Value::Array(form).to_string()
@@ -169,4 +170,28 @@ fn without_notes(mut definition: Value) -> Value {
     let fields = definition.get_mut("fields").and_then(Value::as_array_mut);
     fields.into_iter().flatten().for_each(remove);
     definition
+}
+
+/// Java leaves out what is empty, and writes a float's default with a point.
+fn spell_as_java(schema: &mut Value) {
+    let simplify = |it: &mut Value| {
+        let is_float = it["type"] == "float" || it["type"] == "double";
+        if let Value::Object(members) = it {
+            members.retain(|key, member| match (key.as_str(), member) {
+                ("aliases", Value::Array(names)) => !names.is_empty(),
+                ("doc", doc) => *doc != "",
+                ("default", default) if is_float && default.is_number() => {
+                    *default = default.as_f64().into();
+                    true
+                }
+                _ => true,
+            });
+        }
+    };
+    if name_of(schema).is_some() {
+        simplify(schema);
+        let fields = schema.get_mut("fields").and_then(Value::as_array_mut);
+        fields.into_iter().flatten().for_each(simplify);
+    }
+    inner_types(schema).into_iter().for_each(spell_as_java);
 }

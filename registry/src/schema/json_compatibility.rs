@@ -2,8 +2,7 @@
 //!
 //! The library decides that. This file finds the place and the keyword that a refusal names.
 
-use super::json_helper::undecided;
-use super::problem;
+use super::{problem, undecided};
 use anyhow::Result;
 use jsonschema::Draft;
 use jsonschema::canonical::{self, CanonicalSchema, Containment};
@@ -37,7 +36,7 @@ impl Document {
 /// The library cannot compare numbers near the ends of 64 bits. Containment depends only on their
 /// order, so both schemas get smaller ones in the same order, with an integer between any two.
 /// That does not keep their divisors, so schemas with `multipleOf` stay as they are.
-pub(super) fn shrink_large_numbers(schemas: &mut Value) {
+fn shrink_large_numbers(schemas: &mut Value) {
     const LARGE: i128 = 1 << 52;
     fn find<'a>(value: &'a mut Value, found: &mut Vec<(i128, &'a mut Value)>) {
         let float = || value.as_f64().map(|it| it as i128);
@@ -65,30 +64,28 @@ pub(super) fn shrink_large_numbers(schemas: &mut Value) {
 }
 
 /// Reports a refusal at once, and again once it has found the place.
-pub(super) fn compare(
-    reader: &Document,
-    writer: &Document,
-    report: impl Fn(&[String]) -> Result<()>,
-) -> Result<()> {
+pub(super) fn compare(reader: &Document, writer: &Document, report: &mut dyn FnMut(Vec<String>)) {
+    if reader.0 == writer.0 {
+        return report(Vec::new());
+    }
+    let mut schemas = Value::Array(vec![reader.0.clone(), writer.0.clone()]);
+    shrink_large_numbers(&mut schemas);
     let mut comparison = Comparison {
-        reader,
-        writer,
+        reader: &Document(schemas[0].take()),
+        writer: &Document(schemas[1].take()),
         places_left: EXPLAINED_PLACES_MAX,
     };
     match comparison.covers("") {
-        Ok(Containment::Yes) => report(&[]),
+        Ok(Containment::Yes) => report(Vec::new()),
         Ok(Containment::No) => {
-            report(&[problem(
-                "the schema",
-                "NARROWED",
-                "the reader rejects values that the writer allows",
-            )])?;
-            report(&[comparison.explain("")])
+            let text = "the reader rejects values that the writer allows";
+            report(vec![problem("the schema", "NARROWED", text)]);
+            report(vec![comparison.explain("")]);
         }
         Ok(Containment::Unknown(reason)) => {
-            report(&[undecided(&reason.as_str().replace('_', " "))])
+            report(vec![undecided(&reason.as_str().replace('_', " "))]);
         }
-        Err(error) => report(&[undecided(&error.to_string())]),
+        Err(error) => report(vec![undecided(&error.to_string())]),
     }
 }
 

@@ -40,6 +40,8 @@ pub(super) fn relax(schema: &mut Value) {
     };
     members.retain(|key, member| match (key.as_str(), member) {
         ("$comment" | "description" | "examples" | "title", _) => false,
+        // The library asserts these in draft 7, and the serializers never do.
+        ("contentEncoding" | "contentMediaType", _) => false,
         // Generators give each schema its own place as its id.
         ("$id", Value::String(id)) => !id.starts_with("#/"),
         ("required", Value::Array(names)) => {

@@ -5,23 +5,25 @@ mod avro_compatibility;
 mod avro_data;
 mod avro_names;
 mod contract;
-mod guid;
 mod json;
 mod json_compatibility;
-mod json_helper;
 mod json_leniency;
+mod outline;
 mod protobuf;
+pub(crate) mod worker;
 
 pub use self::contract::Contract;
 pub(crate) use self::contract::is_empty;
-pub use self::json_helper::run_if_helper;
+pub use self::worker::run_if_worker;
 use anyhow::{Context, Result, bail, ensure};
+pub use kafka_client::schemas::Reference;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use sha2::{Digest, Sha256};
 use std::panic::catch_unwind;
 use std::sync::Arc;
+use uuid::Uuid;
 
 pub(crate) const SCHEMA_BYTES_MAX: usize = 1 << 20;
 /// With all that it refers to, directly or not.
@@ -74,6 +76,24 @@ impl Definition {
         is_protobuf.then(|| protobuf::write_out_printed(&self.text))?
     }
 
+    pub(crate) fn guid(&self) -> Uuid {
+        Uuid::from_bytes(kafka_client::schemas::guid_of(
+            &self.text,
+            &self.references,
+            self.contract.metadata.as_ref(),
+            self.contract.rule_set.as_ref(),
+        ))
+    }
+
+    fn without_contract(&self) -> Definition {
+        Definition {
+            schema_type: self.schema_type,
+            references: self.references.clone(),
+            text: self.text.clone(),
+            contract: Contract::default(),
+        }
+    }
+
     pub(crate) fn has_type_and_references_of(&self, other: &Definition) -> bool {
         self.schema_type == other.schema_type
             && self.references.len() == other.references.len()
@@ -87,14 +107,6 @@ impl Definition {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Reference {
-    /// An Avro type, a Protobuf import or the URL of a `$ref`.
-    pub name: String,
-    pub subject: String,
-    pub version: i32,
-}
-
 fn null_as_default<'a, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'a>,
@@ -106,6 +118,7 @@ where
 /// Finds the schema that a reference names.
 pub type Lookup<'a> = dyn FnMut(&Reference) -> Result<Arc<Definition>> + 'a;
 
+#[derive(Clone, Serialize, Deserialize)]
 struct Dependency {
     name: String,
     subject: String,
@@ -132,8 +145,15 @@ enum Format {
     Json(json::Json),
 }
 
-impl Schema {
-    pub fn parse(definition: &Definition, lookup: &mut Lookup<'_>) -> Result<Schema> {
+/// All that is needed to parse a schema.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Source {
+    definition: Definition,
+    dependencies: Vec<Dependency>,
+}
+
+impl Source {
+    pub(crate) fn resolve(definition: &Definition, lookup: &mut Lookup<'_>) -> Result<Source> {
         let mut resolver = Resolver {
             lookup,
             found: Vec::new(),
@@ -141,9 +161,22 @@ impl Schema {
             bytes: definition.text.len(),
         };
         resolver.add_references_of(definition)?;
+        ensure!(!definition.text.trim().is_empty(), "it is empty");
+        for dependency in &mut resolver.found {
+            dependency.definition = Arc::new(dependency.definition.without_contract());
+        }
+        Ok(Source {
+            definition: definition.without_contract(),
+            dependencies: resolver.found,
+        })
+    }
+
+    fn parse(&self) -> Result<Schema> {
+        let Source {
+            definition,
+            dependencies,
+        } = self;
         let text = &definition.text;
-        ensure!(!text.trim().is_empty(), "it is empty");
-        let dependencies = &resolver.found;
         let parse = || {
             Ok(Schema(match definition.schema_type {
                 SchemaType::Avro => Format::Avro(Box::new(avro::Avro::parse(text, dependencies)?)),
@@ -153,11 +186,17 @@ impl Schema {
                 SchemaType::Json => Format::Json(json::Json::parse(definition, dependencies)?),
             }))
         };
-        // A registration parses the stored schemas too, and one of them must not stop all others.
+        // One schema must not stop a command that reads the records of many.
         catch_unwind(parse).unwrap_or_else(|_| bail!("the parser has failed on it"))
     }
+}
 
-    pub(crate) fn fingerprint(&self) -> Fingerprint {
+impl Schema {
+    pub fn parse(definition: &Definition, lookup: &mut Lookup<'_>) -> Result<Schema> {
+        Source::resolve(definition, lookup)?.parse()
+    }
+
+    fn fingerprint(&self) -> Fingerprint {
         let normal_form = match &self.0 {
             Format::Avro(schema) => &schema.normal_form,
             Format::Protobuf(schema) => &schema.normal_form,
@@ -167,7 +206,7 @@ impl Schema {
     }
 
     /// If not all clients can read the text that was sent.
-    pub(crate) fn text_to_store(&self) -> Option<&str> {
+    fn text_to_store(&self) -> Option<&str> {
         match &self.0 {
             Format::Avro(schema) => schema.without_comments.as_deref(),
             Format::Protobuf(schema) if schema.is_from_descriptor => Some(&schema.normal_form),
@@ -176,22 +215,23 @@ impl Schema {
     }
 
     /// In Base64. Only Protobuf has one.
-    pub(crate) fn descriptor(&self) -> Option<String> {
+    fn descriptor(&self) -> Option<String> {
         match &self.0 {
             Format::Protobuf(schema) => Some(schema.descriptor()),
             Format::Avro(_) | Format::Json(_) => None,
         }
     }
 
-    /// Why this schema cannot read all data of `writer`. Each text names a place and a rule.
-    pub(crate) fn problems_reading(&self, writer: &Schema) -> Vec<String> {
+    /// Reports why this schema cannot read all data of `writer`, and may then report it better.
+    /// Each text names a place and a rule.
+    fn compare(&self, writer: &Schema, report: &mut dyn FnMut(Vec<String>)) {
         let mut problems = match (&self.0, &writer.0) {
             (Format::Avro(reader), Format::Avro(writer)) => {
                 avro_compatibility::problems(reader, writer)
             }
             (Format::Protobuf(reader), Format::Protobuf(writer)) => reader.problems_reading(writer),
             (Format::Json(reader), Format::Json(writer)) => {
-                json_helper::problems(&reader.document, &writer.document)
+                return json_compatibility::compare(&reader.document, &writer.document, report);
             }
             _ => vec![problem(
                 "the schema",
@@ -200,7 +240,7 @@ impl Schema {
             )],
         };
         problems.truncate(PROBLEMS_MAX);
-        problems
+        report(problems);
     }
 
     /// One line of JSON. `payload` is what follows the id.
@@ -232,6 +272,11 @@ impl Schema {
 
 fn problem(place: &str, rule: &str, explanation: &str) -> String {
     format!("{place}: {explanation} ({rule})")
+}
+
+pub(crate) fn undecided(reason: &str) -> String {
+    let text = format!("compatibility cannot be decided: {reason}; set the level NONE to go on");
+    problem("the schema", "UNDECIDED", &text)
 }
 
 /// Collects all that a schema refers to, each after its own references.

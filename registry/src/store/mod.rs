@@ -10,7 +10,7 @@ pub(crate) use self::topic::Snapshot;
 use self::topic::{Topic, is_conflict};
 use crate::changes::Plan;
 use crate::error::{Code, Outcome};
-use crate::schema::STACK_BYTES;
+use crate::schema::worker::as_one_request;
 use crate::state::State;
 use anyhow::{Context, Result};
 use kafka_client::clock;
@@ -157,7 +157,7 @@ fn spawn(
         }
     };
     let thread = std::thread::Builder::new().name(name.to_owned());
-    let spawned = thread.stack_size(STACK_BYTES).spawn(running);
+    let spawned = thread.spawn(running);
     spawned.map(drop).context("cannot start a thread")
 }
 
@@ -255,10 +255,12 @@ async fn attempt(
     let (position, plan) = &mut write.prepared;
     // An earlier attempt was committed, although its response did not arrive.
     if matches!(topic.watched, Some((_, true))) {
+        topic.record_used_id(snapshot, true).await?;
         return Ok(Ok(plan.response.take()));
     }
-    if *position != snapshot.position() {
-        let decided = catch_unwind(AssertUnwindSafe(|| (write.decide)(&snapshot.state)));
+    if *position != snapshot.position() || snapshot.unstored_highest_id().is_some() {
+        let decide = || as_one_request(|| (write.decide)(&snapshot.state));
+        let decided = catch_unwind(AssertUnwindSafe(decide));
         *plan = match decided.unwrap_or_else(|_| Err(Code::Internal.error("The check has failed.")))
         {
             Ok(plan) => plan,
@@ -276,7 +278,10 @@ async fn attempt(
         records.push((record.key.to_bytes(), value));
     }
     if !records.is_empty() {
+        let next_id = snapshot.state.highest_id.saturating_add(1);
         topic.commit(transaction, snapshot, &records).await?;
+        let has_skipped = highest_id.is_some() || snapshot.state.highest_id > next_id;
+        topic.record_used_id(snapshot, has_skipped).await?;
     }
     Ok(Ok(plan.response.take()))
 }

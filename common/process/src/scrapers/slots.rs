@@ -3,10 +3,10 @@
 //! Received bytes are not activity: a client that sends its request slowly is as idle as one that sends nothing.
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Context;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 
 /// Time for a new connection to send its request. It is short, because a probe may be queued behind many silent connections.
@@ -14,8 +14,7 @@ const IDLE_TIME_MIN: Duration = Duration::from_millis(20);
 
 pub(super) struct Slots {
     free: Arc<Semaphore>,
-    /// Dropping the sender evicts the connection.
-    open: Vec<(Activity, oneshot::Sender<()>)>,
+    open: Vec<Activity>,
 }
 
 pub(super) struct Slot {
@@ -27,9 +26,16 @@ pub(super) struct Slot {
 
 #[derive(Clone)]
 pub(super) struct Activity {
-    /// `None` while a request is being handled.
-    idle_since: watch::Sender<Option<Instant>>,
+    state: Arc<Mutex<State>>,
     free: Arc<Semaphore>,
+}
+
+struct State {
+    /// `None` while the client waits for the server.
+    idle_since: Option<Instant>,
+    has_request: bool,
+    /// Dropping it evicts the connection.
+    evict: Option<oneshot::Sender<()>>,
 }
 
 impl Slots {
@@ -42,7 +48,7 @@ impl Slots {
 
     pub(super) async fn acquire(&mut self) -> Slot {
         let permit = loop {
-            self.open.retain(|(_, evict)| !evict.is_closed());
+            self.open.retain(Activity::is_open);
             if self.free.available_permits() == 0 {
                 self.evict_idlest();
             }
@@ -51,12 +57,17 @@ impl Slots {
                 break permit;
             }
         };
+        let (evict, eviction) = oneshot::channel();
+        let state = State {
+            idle_since: Some(Instant::now()),
+            has_request: false,
+            evict: Some(evict),
+        };
         let activity = Activity {
-            idle_since: watch::Sender::new(Some(Instant::now())),
+            state: Arc::new(Mutex::new(state)),
             free: self.free.clone(),
         };
-        let (evict, eviction) = oneshot::channel();
-        self.open.push((activity.clone(), evict));
+        self.open.push(activity.clone());
         Slot {
             activity,
             eviction: Some(eviction),
@@ -66,12 +77,12 @@ impl Slots {
 
     fn evict_idlest(&mut self) {
         let open = self.open.iter().enumerate();
-        let idle = open.filter_map(|(index, (it, _))| Some(((*it.idle_since.borrow())?, index)));
+        let idle = open.filter_map(|(index, it)| Some((it.idle_since()?, index)));
         if let Some((since, index)) = idle.min()
             && since.elapsed() >= IDLE_TIME_MIN
         {
             tracing::debug!("closing an idle connection: the metrics port is at its limit");
-            self.open.swap_remove(index);
+            self.open.swap_remove(index).evict();
         }
     }
 }
@@ -86,17 +97,37 @@ impl Slot {
 }
 
 impl Activity {
-    pub(super) fn set_busy(&self) {
-        self.idle_since.send_replace(None);
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn is_busy(&self) -> bool {
-        self.idle_since.borrow().is_none()
+    fn is_open(&self) -> bool {
+        self.lock().evict.as_ref().is_some_and(|it| !it.is_closed())
+    }
+
+    pub(super) fn evict(&self) {
+        self.lock().evict = None;
+    }
+
+    pub(super) fn idle_since(&self) -> Option<Instant> {
+        self.lock().idle_since
+    }
+
+    pub(super) fn set_busy(&self) {
+        self.lock().idle_since = None;
+    }
+
+    pub(super) fn set_has_request(&self, has_request: bool) {
+        self.lock().has_request = has_request;
+    }
+
+    pub(super) fn has_request(&self) -> bool {
+        self.lock().has_request
     }
 
     /// The connection is idle from now on.
     pub(super) fn touch(&self) {
-        self.idle_since.send_replace(Some(Instant::now()));
+        self.lock().idle_since = Some(Instant::now());
     }
 
     pub(super) fn is_at_limit(&self) -> bool {

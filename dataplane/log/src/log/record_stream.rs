@@ -4,6 +4,7 @@
 
 use std::io::{self, ErrorKind};
 
+use wire::schema_id::{GUID_PREFIX_BYTES, HEADERS, SchemaId};
 use wire::{BatchHeader, Compression, TimestampType};
 
 use crate::log::decompress::{Decompression, STEP_BYTES};
@@ -26,6 +27,9 @@ pub struct RecordInfo {
     /// Of its key and its value.
     pub payload_bytes: u64,
 }
+
+/// For the key and for the value: `None` without such a header, and otherwise its id if valid.
+pub type SchemaHeaders = [Option<Option<SchemaId>>; 2];
 
 pub struct RecordStream<'a> {
     header: BatchHeader,
@@ -72,7 +76,19 @@ impl<'a> RecordStream<'a> {
     }
 
     /// The next record. Its key goes to `on_key`, possibly in pieces.
-    pub async fn next(&mut self, mut on_key: impl FnMut(&[u8])) -> io::Result<Option<RecordInfo>> {
+    pub fn next(
+        &mut self,
+        on_key: impl FnMut(&[u8]),
+    ) -> impl Future<Output = io::Result<Option<RecordInfo>>> {
+        self.next_with_headers(on_key, None)
+    }
+
+    /// As [`Self::next`], and fills in `headers`.
+    pub async fn next_with_headers(
+        &mut self,
+        mut on_key: impl FnMut(&[u8]),
+        headers: Option<&mut SchemaHeaders>,
+    ) -> io::Result<Option<RecordInfo>> {
         if self.available().len() < PREFIX_BYTES_MAX {
             self.fill(PREFIX_BYTES_MAX).await?;
             if self.available().is_empty() {
@@ -101,6 +117,9 @@ impl<'a> RecordStream<'a> {
         }
         let value_length = self.varint()?;
         let value_prefix = self.available().first_chunk().copied();
+        if let Some(headers) = headers {
+            *headers = self.schema_headers(value_length).await?;
+        }
         if !self.try_consume(end, |_| Ok(()))? {
             self.consume(end, 0, |_| Ok(())).await?;
         }
@@ -116,6 +135,44 @@ impl<'a> RecordStream<'a> {
             value_prefix: value_prefix.filter(|it| value_length >= it.len() as i64),
             payload_bytes: key_length.max(0) as u64 + value_length.max(0) as u64,
         }))
+    }
+
+    /// Skips the value. The last header of a name counts, as in the deserializers.
+    async fn schema_headers(&mut self, value_length: i64) -> io::Result<SchemaHeaders> {
+        let mut found = [None; 2];
+        self.skip_field(value_length).await?;
+        for _ in 0..self.varint()? {
+            let length = self.varint()?;
+            let name = self.field_start(length);
+            let part = HEADERS.iter().position(|it| it.as_bytes() == name);
+            self.skip_field(length).await?;
+            let length = self.varint()?;
+            if let Some(part) = part {
+                found[part] = Some(SchemaId::of_header(self.field_start(length)).map(|it| it.0));
+            }
+            self.skip_field(length).await?;
+            self.pace.step().await;
+        }
+        Ok(found)
+    }
+
+    /// The bytes of a field that are at hand.
+    fn field_start(&self, length: i64) -> &[u8] {
+        let available = self.available();
+        &available[..length.clamp(0, available.len() as i64) as usize]
+    }
+
+    /// Afterwards two numbers are at hand, and the name or the id of a schema's header.
+    async fn skip_field(&mut self, length: i64) -> io::Result<()> {
+        const AHEAD_BYTES: usize = 2 * 10 + GUID_PREFIX_BYTES + 1;
+        let end = self.position.saturating_add(length.max(0) as u64);
+        if !self.try_consume(end, |_| Ok(()))? {
+            self.consume(end, 0, |_| Ok(())).await?;
+        }
+        if self.available().len() < AHEAD_BYTES {
+            self.fill(AHEAD_BYTES).await?;
+        }
+        Ok(())
     }
 
     /// Gives the uncompressed bytes up to the position `end` to `sink`, whose work counts as `steps_per_kib` steps of pacing.

@@ -60,12 +60,20 @@ impl Checker {
             let is_reserved = |message: &MessageDescriptor, field: &FieldDescriptor| {
                 (message.reserved_ranges()).any(|it| it.contains(&field.number()))
             };
+            // So does a name such as `deprecated_code` in its place.
+            let is_retired = |message: &MessageDescriptor, field: &FieldDescriptor| {
+                let successor = message.get_field(field.number());
+                successor.is_some_and(|it| it.name().contains("deprecated"))
+            };
             if let Some(new) = reader.get_field_by_name(old.name())
                 && new.number() != old.number()
                 && !is_reserved(reader, &old)
                 && !is_reserved(writer, &new)
+                && !is_retired(reader, &old)
+                && !is_retired(writer, &new)
+                && !(is_row_of_converter(reader) && is_row_of_converter(writer))
             {
-                let text = "the reader has it under another number; reserve the old one to go on";
+                let text = "the reader has it under another number; reserve the old one, or set the level NONE";
                 self.refuse(&old, "FIELD_NUMBER_CHANGED", text);
             }
         }
@@ -78,14 +86,8 @@ impl Checker {
             }
         }
         for oneof in writer.oneofs().filter(|it| !it.is_synthetic()) {
-            let is_kept = |it: &FieldDescriptor| {
-                let oneof = reader
-                    .get_field(it.number())
-                    .and_then(|it| it.containing_oneof());
-                oneof.is_some_and(|it| !it.is_synthetic())
-            };
-            let survives = oneof.fields().any(|it| is_kept(&it))
-                || reader.oneofs().any(|it| it.name() == oneof.name());
+            let is_kept = |it: &FieldDescriptor| reader.get_field(it.number()).is_some();
+            let survives = reader.oneofs().any(|it| it.name() == oneof.name());
             if survives && let Some(old) = oneof.fields().find(|it| !is_kept(it)) {
                 let text = "the reader's oneof lacks it, and would seem empty";
                 self.refuse(&old, "ONEOF_FIELD_REMOVED", text);
@@ -124,12 +126,20 @@ impl Checker {
             }
             (Kind::String | Kind::Bytes, _) => {}
             // A packed list has another wire type than its numbers.
-            _ if new.is_list() != old.is_list() => {
+            _ if old.is_list() && !new.is_list() => {
                 self.refuse(new, "FIELD_NUMERIC_LABEL_CHANGED", &text);
             }
             _ => {}
         }
     }
+}
+
+/// Connect's converter numbers a row's columns by position, and reads with the writer's schema.
+/// These are the names that it and Debezium give to rows.
+fn is_row_of_converter(message: &MessageDescriptor) -> bool {
+    let name = message.name();
+    (matches!(name, "Key" | "Value") || name.starts_with("ConnectDefault"))
+        && message.fields().zip(1..).all(|(it, n)| it.number() == n)
 }
 
 pub(super) fn is_required(field: &FieldDescriptor) -> bool {

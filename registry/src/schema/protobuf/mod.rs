@@ -1,6 +1,8 @@
 //! Compiles Protobuf schemas, and converts their messages to and from JSON.
 
 mod compatibility;
+mod json;
+mod leniency;
 mod map_entries;
 mod nesting;
 mod printer;
@@ -10,9 +12,7 @@ use super::Dependency;
 use anyhow::{Context, Result, anyhow, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use prost_reflect::prost::{Message, encoding};
-use prost_reflect::{
-    DynamicMessage, FileDescriptor, MessageDescriptor, ReflectMessage, SerializeOptions,
-};
+use prost_reflect::{DynamicMessage, FileDescriptor, MessageDescriptor, ReflectMessage, Syntax};
 use protox::file::{File, FileResolver, GoogleFileResolver};
 use serde_json::Value;
 use std::collections::HashMap;
@@ -30,6 +30,7 @@ macro_rules! built_in {
 pub(super) const BUILT_IN: &[(&str, &str)] = built_in![
     "confluent/meta.proto",
     "confluent/type/decimal.proto",
+    "confluent/type/variant.proto",
     "google/type/calendar_period.proto",
     "google/type/color.proto",
     "google/type/date.proto",
@@ -50,6 +51,8 @@ pub(super) const BUILT_IN: &[(&str, &str)] = built_in![
 
 pub(super) struct Protobuf {
     file: FileDescriptor,
+    /// That of `file` may differ. See [`leniency::needs_proto2`].
+    syntax: Syntax,
     pub(super) normal_form: String,
     /// Some clients send a `FileDescriptorProto` in Base64.
     pub(super) is_from_descriptor: bool,
@@ -69,8 +72,34 @@ impl FileResolver for Sources {
 
     fn open_file(&self, name: &str) -> Result<File, protox::Error> {
         if name == self.own.name() {
-            return Ok(self.own.clone());
+            return Ok(with_accepted_names(self.own.clone()));
         }
+        let file = with_accepted_names(self.open_as_written(name)?);
+        let mut parsed = file.file_descriptor_proto().clone();
+        let open = |name: &str| Some(self.open_as_written(name).ok()?.into());
+        Ok(if leniency::add_indirect_imports(&mut parsed, open) {
+            File::from_file_descriptor_proto(parsed)
+        } else {
+            file
+        })
+    }
+}
+
+fn with_accepted_names(file: File) -> File {
+    let mut parsed = file.file_descriptor_proto().clone();
+    let needs_proto2 = leniency::needs_proto2(&parsed);
+    if needs_proto2 {
+        parsed.syntax = None;
+    }
+    if leniency::separate_json_names(&mut parsed.message_type) || needs_proto2 {
+        File::from_file_descriptor_proto(parsed)
+    } else {
+        file
+    }
+}
+
+impl Sources {
+    fn open_as_written(&self, name: &str) -> Result<File, protox::Error> {
         let built_in = || BUILT_IN.iter().find(|it| it.0 == name).map(|it| it.1);
         let text = self.texts.get(name).map(String::as_str).or_else(built_in);
         GoogleFileResolver::new()
@@ -80,9 +109,7 @@ impl FileResolver for Sources {
                 None => Err(missing),
             })
     }
-}
 
-impl Sources {
     fn compile(self) -> Result<FileDescriptor> {
         let name = self.own.name().to_owned();
         let mut compiler = protox::Compiler::with_file_resolver(self);
@@ -102,11 +129,19 @@ impl Sources {
 /// supplies it.
 fn parse_source(name: &str, text: &str) -> Result<File, protox::Error> {
     const OPTIONS: &str = "confluent/meta.proto";
-    let file = File::from_source(name, text)?;
+    let mut text = text.to_owned();
+    let mut uses_options = false;
+    for kind in ["file", "message", "field", "enum", "enum_value"] {
+        // In a package such as `io.confluent`, the name would be a relative one.
+        let absolute = format!("(.confluent.{kind}_meta)");
+        text = text.replace(&format!("(confluent.{kind}_meta)"), &absolute);
+        uses_options |= text.contains(&absolute);
+    }
+    let file = File::from_source(name, &text).or_else(|_| {
+        text = leniency::with_whole_ranges(&text);
+        File::from_source(name, &text)
+    })?;
     let imports = &file.file_descriptor_proto().dependency;
-    let uses_options = ["file", "message", "field", "enum", "enum_value"]
-        .iter()
-        .any(|it| text.contains(&format!("(confluent.{it}_meta)")));
     if uses_options && !imports.iter().any(|it| it.ends_with("meta.proto")) {
         return File::from_source(name, &format!("{text}\nimport \"{OPTIONS}\";"));
     }
@@ -125,23 +160,34 @@ impl Protobuf {
         }
         nesting::check(text)?;
         let descriptor = descriptor_bytes(text);
-        let own = match &descriptor {
-            Some(bytes) => {
-                let file = File::decode_file_descriptor_proto(bytes.as_slice())?;
+        let mut is_proto3 = false;
+        let own = match descriptor.clone() {
+            Some(mut bytes) => {
+                let mut file = File::decode_file_descriptor_proto(bytes.as_slice())?;
                 let descriptor = file.file_descriptor_proto();
                 nesting::check_descriptor(&ReflectMessage::transcode_to_dynamic(descriptor))?;
+                // Only its bytes have its custom options.
+                if leniency::needs_proto2(descriptor) {
+                    is_proto3 = true;
+                    leniency::set_syntax(&mut bytes, "proto2");
+                    file = File::decode_file_descriptor_proto(bytes.as_slice())?;
+                }
                 file
             }
             None => parse_source(OWN_NAME, text).map_err(|error| {
-                let is_edition = text
-                    .lines()
-                    .any(|it| it.trim_start().starts_with("edition"));
+                let mut assignments = text.lines().filter_map(|it| it.split_once('='));
+                let is_edition = assignments.any(|it| it.0.trim() == "edition");
                 if is_edition {
                     explain(error).context("editions are not supported; use syntax = \"proto3\"")
                 } else {
                     explain(error)
                 }
             })?,
+        };
+        let syntax = if is_proto3 || own.file_descriptor_proto().syntax() == "proto3" {
+            Syntax::Proto3
+        } else {
+            Syntax::Proto2
         };
         let mut sources = Sources { own, texts };
         // Only the source gives errors their lines, so it is compiled as it is first.
@@ -152,7 +198,7 @@ impl Protobuf {
             sources.own = File::from_file_descriptor_proto(parsed);
             file = sources.compile()?;
         }
-        let normal_form = printer::print(&file)?;
+        let normal_form = printer::print(&file, syntax)?;
         if descriptor.is_some() {
             // The text is what gets stored.
             let parsed = Protobuf::parse(&normal_form, dependencies)?;
@@ -163,13 +209,18 @@ impl Protobuf {
         }
         Ok(Protobuf {
             file,
+            syntax,
             normal_form,
             is_from_descriptor: false,
         })
     }
 
     pub(super) fn descriptor(&self) -> String {
-        BASE64_STANDARD.encode(self.file.encode_to_vec())
+        let mut bytes = self.file.encode_to_vec();
+        if self.syntax != self.file.syntax() {
+            leniency::set_syntax(&mut bytes, "proto3");
+        }
+        BASE64_STANDARD.encode(bytes)
     }
 
     pub(super) fn problems_reading(&self, writer: &Protobuf) -> Vec<String> {
@@ -192,12 +243,7 @@ impl Protobuf {
             message = message.and_then(|it| it.child_messages().nth(index));
         }
         let message = message.context("the schema has no message with its indexes")?;
-        let options = SerializeOptions::new().use_proto_field_name(true);
-        let options = options.skip_default_fields(false);
-        let decoded = DynamicMessage::decode(message, payload)?;
-        let mut json = serde_json::Serializer::new(Vec::new());
-        decoded.serialize_with_options(&mut json, &options)?;
-        Ok(String::from_utf8(json.into_inner())?)
+        json::print(&DynamicMessage::decode(message, payload)?)
     }
 
     pub(super) fn encode(

@@ -9,7 +9,7 @@ use prost_reflect::{
     DynamicMessage, EnumDescriptor, ExtensionDescriptor, FieldDescriptor, FileDescriptor, Kind,
     MessageDescriptor, ServiceDescriptor, Syntax, Value,
 };
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::ops::RangeInclusive;
 
 struct Printer {
@@ -19,11 +19,11 @@ struct Printer {
     has_group: bool,
 }
 
-pub(super) fn print(file: &FileDescriptor) -> Result<String> {
+pub(super) fn print(file: &FileDescriptor, syntax: Syntax) -> Result<String> {
     let mut printer = Printer {
         text: String::new(),
         depth: 0,
-        syntax: file.syntax(),
+        syntax,
         has_group: false,
     };
     let version = if printer.syntax == Syntax::Proto3 {
@@ -45,7 +45,7 @@ pub(super) fn print(file: &FileDescriptor) -> Result<String> {
     printer.option_lines(&file.options());
     file.messages().for_each(|it| printer.message(&it));
     file.enums().for_each(|it| printer.enumeration(&it));
-    file.extensions().for_each(|it| printer.extension(&it));
+    printer.extensions(file.extensions());
     file.services().for_each(|it| printer.service(&it));
     ensure!(
         !printer.has_group,
@@ -104,9 +104,7 @@ impl Printer {
             message
                 .child_enums()
                 .for_each(|it| printer.enumeration(&it));
-            message
-                .child_extensions()
-                .for_each(|it| printer.extension(&it));
+            printer.extensions(message.child_extensions());
             let inclusive = |it: std::ops::Range<u32>| i64::from(it.start)..=i64::from(it.end) - 1;
             printer.ranges("extensions", message.extension_ranges().map(inclusive));
             printer.ranges("reserved", message.reserved_ranges().map(inclusive));
@@ -115,7 +113,7 @@ impl Printer {
     }
 
     fn ranges(&mut self, keyword: &str, ranges: impl Iterator<Item = RangeInclusive<i64>>) {
-        for (first, last) in ranges.map(RangeInclusive::into_inner) {
+        for (first, last) in BTreeSet::from_iter(ranges.map(RangeInclusive::into_inner)) {
             if first == last {
                 self.line(&format!("{keyword} {first};"));
             } else {
@@ -125,7 +123,8 @@ impl Printer {
     }
 
     fn reserved_names<'a>(&mut self, names: impl Iterator<Item = &'a str>) {
-        names.for_each(|it| self.line(&format!("reserved {};", quoted(it.as_bytes()))));
+        (BTreeSet::from_iter(names).iter())
+            .for_each(|it| self.line(&format!("reserved {};", quoted(it.as_bytes()))));
     }
 
     fn field(&mut self, field: &FieldDescriptor, is_map: bool) {
@@ -142,6 +141,12 @@ impl Printer {
             is_map,
             options,
         );
+    }
+
+    fn extensions(&mut self, extensions: impl Iterator<Item = ExtensionDescriptor>) {
+        let mut extensions = Vec::from_iter(extensions);
+        extensions.sort_by_key(|it| (it.containing_message().full_name().to_owned(), it.number()));
+        extensions.iter().for_each(|it| self.extension(it));
     }
 
     fn extension(&mut self, extension: &ExtensionDescriptor) {
@@ -191,9 +196,15 @@ impl Printer {
     fn enumeration(&mut self, enumeration: &EnumDescriptor) {
         self.block(&format!("enum {}", enumeration.name()), |printer| {
             printer.option_lines(&enumeration.options());
-            // The first value is the default, so the order stays.
-            let names = enumeration.enum_descriptor_proto().value.iter();
-            for value in names.filter_map(|it| enumeration.get_value_by_name(it.name())) {
+            // The first value is the default, and a number's first name is the one in JSON.
+            let mut names = Vec::from_iter(&enumeration.enum_descriptor_proto().value);
+            if let Some(others) = names.get_mut(1..) {
+                others.sort_by_key(|it| it.number());
+            }
+            for value in names
+                .iter()
+                .filter_map(|it| enumeration.get_value_by_name(it.name()))
+            {
                 let options = bracketed(&options(&value.options()));
                 printer.line(&format!("{} = {}{options};", value.name(), value.number()));
             }

@@ -7,6 +7,7 @@ use crate::metrics::authorization::AuthorizationMetrics;
 use control_api::security::acl::{Operation, ResourceType};
 use process_support::printable::Printable;
 use std::cell::Cell;
+use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use wire::ApiKey;
 
@@ -19,6 +20,8 @@ const NAME_CHARACTERS_MAX: usize = 256;
 
 pub struct Denial<'a> {
     pub requester: Requester<'a>,
+    /// The connection's address, if its client has asked for another one's permissions.
+    pub via: Option<IpAddr>,
     pub listener: &'a str,
     pub client_id: Option<&'a str>,
     pub api: ApiKey,
@@ -67,6 +70,7 @@ impl AuditLog {
         tracing::info!(
             principal = escaped(denial.requester.principal).as_str(),
             host = java_text(denial.requester.address).as_str(),
+            via = denial.via.map(java_text).as_deref(),
             operation = denial.operation.name(),
             resource_type = denial.resource_type.name(),
             resource = escaped(denial.name).as_str(),

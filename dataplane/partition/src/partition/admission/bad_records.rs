@@ -2,11 +2,12 @@
 //! others again (KIP-467).
 
 use crate::io::ClockReading;
-use crate::log::record_stream::{RecordInfo, RecordStream};
+use crate::log::record_stream::{RecordInfo, RecordStream, SchemaHeaders};
 use crate::task::pace::Pace;
 use config_tables::topic_config::{TimestampType, TopicConfig};
 use std::ops::RangeInclusive;
 use std::rc::Rc;
+use wire::schema_id::{self, SchemaId};
 use wire::{BatchHeader, ErrorCode, NO_TIMESTAMP};
 
 /// The most records that one response names. It is librdkafka's `batch.num.messages`.
@@ -24,8 +25,8 @@ pub(crate) struct RecordRules {
 /// Sorted schema ids. Each is `None` if that part of a record is not checked.
 #[derive(Clone, Default)]
 pub struct AllowedIds {
-    pub key: Option<Rc<[i32]>>,
-    pub value: Option<Rc<[i32]>>,
+    pub key: Option<Rc<[SchemaId]>>,
+    pub value: Option<Rc<[SchemaId]>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,10 +39,10 @@ pub enum Fault {
     },
     /// Only the leader may mark a batch as LogAppendTime.
     TimestampType,
-    /// `id` is `None` if the key or the value does not begin with one.
+    /// `id` is `None` if the key or the value has none.
     SchemaId {
         is_key: bool,
-        id: Option<i32>,
+        id: Option<SchemaId>,
     },
 }
 
@@ -96,12 +97,15 @@ impl RecordRules {
                 free.zip(piece).for_each(|(to, from)| *to = *from);
                 key_bytes += piece.len();
             };
-            let Ok(Some(record)) = records.next(on_key).await else {
+            let mut headers = SchemaHeaders::default();
+            let wanted = Some(&mut headers).filter(|_| self.schema_ids.is_checked());
+            let Ok(Some(record)) = records.next_with_headers(on_key, wanted).await else {
                 return BadRecords::default();
             };
             let key_prefix = (key_bytes >= key_prefix.len()).then_some(key_prefix);
             let fault = self.fault_of(header, &record);
-            if let Some(fault) = fault.or_else(|| self.schema_ids.fault_of(&record, key_prefix)) {
+            let of_schema = || self.schema_ids.fault_of(&record, key_prefix, headers);
+            if let Some(fault) = fault.or_else(of_schema) {
                 found.add(BadRecord { index, fault });
             }
         }
@@ -129,11 +133,22 @@ impl RecordRules {
 }
 
 impl AllowedIds {
-    /// A null key or value has no schema, and is allowed.
-    fn fault_of(&self, record: &RecordInfo, key_prefix: Option<[u8; 5]>) -> Option<Fault> {
-        let fault = |allowed: &Option<Rc<[i32]>>, prefix: Option<[u8; 5]>, is_key| {
+    fn is_checked(&self) -> bool {
+        self.key.is_some() || self.value.is_some()
+    }
+
+    /// A null key or value has no schema, and is allowed. A header comes before a prefix, as in
+    /// the deserializers.
+    fn fault_of(
+        &self,
+        record: &RecordInfo,
+        key_prefix: Option<[u8; 5]>,
+        headers: SchemaHeaders,
+    ) -> Option<Fault> {
+        let fault = |allowed: &Option<Rc<[SchemaId]>>, prefix: Option<[u8; 5]>, is_key: bool| {
             let allowed = allowed.as_ref()?;
-            let id = prefix.and_then(|it| wire::schema_id::read(&it));
+            let of_prefix = || schema_id::read(&prefix?).map(SchemaId::Id);
+            let id = headers[usize::from(!is_key)].unwrap_or_else(of_prefix);
             let is_allowed = id.is_some_and(|it| allowed.binary_search(&it).is_ok());
             (!is_allowed).then_some(Fault::SchemaId { is_key, id })
         };

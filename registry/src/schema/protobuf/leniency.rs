@@ -1,0 +1,84 @@
+//! Rewrites what protoc accepts and the library refuses.
+
+use prost_reflect::prost_types::{DescriptorProto, FileDescriptorProto};
+use std::collections::{HashMap, HashSet};
+
+use super::printer::default_json_name;
+
+const SYNTAX_FIELD: u32 = 12;
+
+/// The library refuses a proto3 message with fields that differ only in case or `_`. Such a file
+/// is compiled as proto2, which has the same encoding.
+pub(super) fn needs_proto2(file: &FileDescriptorProto) -> bool {
+    fn has_similar_names(message: &DescriptorProto) -> bool {
+        let mut names = HashSet::new();
+        let mut fields = message.field.iter();
+        fields.any(|it| !names.insert(it.name().replace('_', "").to_ascii_lowercase()))
+            || message.nested_type.iter().any(has_similar_names)
+    }
+    file.syntax() == "proto3" && file.message_type.iter().any(has_similar_names)
+}
+
+/// Of two values of a field, the last counts.
+pub(super) fn set_syntax(descriptor: &mut Vec<u8>, syntax: &str) {
+    prost_reflect::prost::encoding::string::encode(SYNTAX_FIELD, &syntax.to_owned(), descriptor);
+}
+
+/// Gives fields that would share a JSON name their own names instead. Returns whether any did.
+pub(super) fn separate_json_names(messages: &mut [DescriptorProto]) -> bool {
+    let mut is_changed = false;
+    for message in messages {
+        let mut counts = HashMap::<String, usize>::new();
+        for field in &message.field {
+            *counts.entry(default_json_name(field.name())).or_default() += 1;
+        }
+        for field in &mut message.field {
+            if field.json_name.is_none() && counts[&default_json_name(field.name())] > 1 {
+                field.json_name.clone_from(&field.name);
+                is_changed = true;
+            }
+        }
+        is_changed |= separate_json_names(&mut message.nested_type);
+    }
+    is_changed
+}
+
+/// The library follows only one public import in a row, so an imported file gets all of them.
+/// `open` finds a file as it is written. Returns whether there were any to add.
+pub(super) fn add_indirect_imports(
+    file: &mut FileDescriptorProto,
+    open: impl Fn(&str) -> Option<FileDescriptorProto>,
+) -> bool {
+    let count = file.public_dependency.len();
+    let mut position = 0;
+    while let Some(&index) = file.public_dependency.get(position) {
+        position += 1;
+        let Some(imported) = open(&file.dependency[index as usize]) else {
+            continue;
+        };
+        for index in imported.public_dependency {
+            let name = &imported.dependency[index as usize];
+            if !file.dependency.contains(name) {
+                file.dependency.push(name.clone());
+            }
+            let own = file.dependency.iter().position(|it| it == name);
+            let own = own.expect("it was added") as i32;
+            if !file.public_dependency.contains(&own) {
+                file.public_dependency.push(own);
+            }
+        }
+    }
+    file.public_dependency.len() > count
+}
+
+/// The library takes options after `extensions 5 to 5`, but not after `extensions 5`.
+pub(super) fn with_whole_ranges(text: &str) -> String {
+    let parts = text.split_inclusive("extensions ").enumerate();
+    let parts = parts.map(|(index, part)| match part.split_once('[') {
+        Some((number, rest)) if index > 0 && number.trim().parse::<u32>().is_ok() => {
+            format!("{number} to {} [{rest}", number.trim())
+        }
+        _ => part.to_owned(),
+    });
+    parts.collect()
+}
