@@ -15,6 +15,8 @@ pub const RESOURCE_TYPE: i8 = 104;
 pub const CLUSTER: &str = "";
 /// In one request.
 pub const NAMES_MAX: usize = 25;
+/// No operation has this bit.
+const ONLY_AUDITED: u32 = 1 << 31;
 const NAMES_BYTES_MAX: usize = i16::MAX as usize;
 
 /// What a server that acts for a client asks. The broker records and audits it as a request.
@@ -53,6 +55,15 @@ impl Permissions {
 
     pub fn allows(self, operation: Operation) -> bool {
         self.0 >> operation.code() & 1 == 1
+    }
+
+    /// In audit mode, for a resource that the ACLs would not let the client describe.
+    pub fn only_audited(self) -> Permissions {
+        Permissions(self.0 | ONLY_AUDITED)
+    }
+
+    pub fn is_only_audited(self) -> bool {
+        self.0 & ONLY_AUDITED != 0
     }
 
     pub fn to_json(self) -> String {

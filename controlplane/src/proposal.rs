@@ -58,6 +58,7 @@ pub fn config_changes(
     let (changes, refused) = sort(changes.into_iter().map(|mut change| {
         let current = find_configs(image, &change.resource)?;
         protection::keep_in_replacement(&current, &mut change);
+        protection::keep_used_schema_id(&current, &mut change);
         let table = Table::of(&change.resource);
         for operation in &change.operations {
             check_cordon(&change.resource, operation)?;

@@ -178,6 +178,7 @@ def test_a_denial_is_logged_on_one_line_and_counted(secured, admin, topic):
         assert secured.metric(DENIALS) == before, "a listing is filtered silently"
         assert bob.produce(topic, b"value")["error_code"] == TOPIC_DENIED
         assert fetched(bob.call("Fetch", 12, **fetch_request(topic, partitions=range(3)))) == [(TOPIC_DENIED, False)] * 3
+    wait_until(lambda: any("api=Fetch" in it for it in audit_lines(secured, topic)), "the second line")
     write, read = audit_lines(secured, topic)
     for field in ['principal="User:bob"', 'host="127.0.0.1"', 'resource_type="TOPIC"', 'listener="CLIENT"', "forged line"]:
         assert field in write and field in read

@@ -460,7 +460,7 @@ def test_the_network_policies_admit_the_release_and_the_listed_peers(peers):
 
 
 def test_the_service_monitors_scrape_each_pod_once_like_the_shipped_prometheus_config():
-    objects = chart.render("serviceMonitor: {enabled: true, labels: {release: prometheus}}", release="events")
+    objects = chart.render("serviceMonitor: {enabled: true, labels: {release: prometheus}}\nregistry: {enabled: true}", release="events")
     services = {name: it for (kind, name), it in objects.items() if kind == "Service"}
     for job in yaml.safe_load((ROOT / "deploy/prometheus/prometheus.yml").read_text())["scrape_configs"]:
         name = job["job_name"].replace("millrace", "events")
@@ -469,7 +469,7 @@ def test_the_service_monitors_scrape_each_pod_once_like_the_shipped_prometheus_c
         selector, (endpoint,) = monitor["spec"]["selector"]["matchLabels"], monitor["spec"]["endpoints"]
         assert [key for key, it in services.items() if selector.items() <= it["metadata"]["labels"].items()] == [name]
         assert endpoint["port"] in [port["name"] for port in services[name]["spec"]["ports"]]
-        assert endpoint["params"] == job["params"]
+        assert endpoint.get("params") == job.get("params")
         assert {it["targetLabel"]: it["replacement"] for it in endpoint["relabelings"]} == {"job": job["job_name"], "cluster": "events"}
         shipped = [(it["source_labels"], it["regex"]) for it in job.get("metric_relabel_configs", []) if it["target_label"] == "instance"]
         assert [(it["sourceLabels"], it["regex"]) for it in endpoint.get("metricRelabelings", [])] == shipped

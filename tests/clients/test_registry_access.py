@@ -1,7 +1,10 @@
 """The registry's checks are the brokers' checks, and do not depend on one broker."""
 
+import base64
 import contextlib
+import os
 import signal
+import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -60,13 +63,21 @@ def test_an_acl_applies_to_the_address_of_the_client_and_a_denial_is_logged(prop
 
 def test_the_audit_mode_and_the_suggestions_see_registrations_and_listings(properties):
     with started(properties, authorizer_audit_only="true") as (cluster, instance):
-        as_user(instance, "alice").register("orders-value", record())
+        flags = ["-b", cluster.bootstrap, "--command-config", properties]
+        alice = as_user(instance, "alice")
+        schema_id = alice.register("orders-value", record())
         for user in ("alice", "bob"):
             assert AdminClient({"bootstrap.servers": cluster.bootstrap} | login(user)).list_topics(timeout=60).topics
         for user, needed in [("alice", ("orders", "WRITE")), ("bob", ("*", "DESCRIBE"))]:
             wait_for_line(cluster, "would be denied", f"User:{user}", f'resource="{needed[0]}"')
-            suggested = millrace_command.result("acl", "suggest", "--principal", user, "-b", cluster.bootstrap, "--command-config", properties)
+            suggested = millrace_command.result("acl", "suggest", "--principal", user, *flags)
             assert [(it["resource_name"], it["operation"]) for it in suggested] == [needed]
+
+        # One allowed subject is enough for an id.
+        assert as_user(instance, ADMIN).register("billing-value", record()) == schema_id
+        millrace_command.output("acl", "create", "--allow-principal", "alice", "--operation", "write", "--topic", "orders", *flags)
+        alice.get(f"/schemas/ids/{schema_id}")
+        assert [it["resource_name"] for it in millrace_command.result("acl", "suggest", "--principal", "alice", *flags)] == ["orders"]
 
 
 def test_a_known_id_is_served_while_every_broker_hangs(properties):
@@ -79,5 +90,19 @@ def test_a_known_id_is_served_while_every_broker_hangs(properties):
             # The registry asks for permissions again after five seconds.
             time.sleep(5)
             assert list(pool.map(admin.get, [path] * 4)) == [stored] * 4
+        finally:
+            cluster.processes["broker", 1].send_signal(signal.SIGCONT)
+
+
+def test_logins_whose_clients_hang_up_stay_limited(properties):
+    with started(properties) as (cluster, instance):
+        cluster.processes["broker", 1].send_signal(signal.SIGSTOP)
+        try:
+            for number in range(100):
+                credentials = base64.b64encode(b"user%d:wrong" % number)
+                with socket.create_connection(instance.address.split(":")) as client:
+                    client.sendall(b"GET /subjects HTTP/1.1\r\nHost: a\r\nAuthorization: Basic %s\r\n\r\n" % credentials)
+                    assert instance.is_ready()
+            assert len(os.listdir(f"/proc/{instance.process.pid}/task")) < 50
         finally:
             cluster.processes["broker", 1].send_signal(signal.SIGCONT)

@@ -210,9 +210,10 @@ def test_an_import_keeps_ids_deletions_and_levels(api, topic, tmp_path):
 
 
 def test_a_broker_refuses_an_id_of_another_subject(cluster, api, topic):
-    def produce(value, key=None, header=None):
+    def produce(value, key=None, header=None, headers=None):
         errors = []
-        headers = [("__value_schema_id", b"an earlier one"), ("long", bytes(200_000)), ("__value_schema_id", header)] if header else []
+        if header:
+            headers = [("__value_schema_id", b"an earlier one"), ("long", bytes(200_000)), ("__value_schema_id", header)]
         producer.produce(topic, value, key, headers=headers, on_delivery=lambda error, _: errors.append(error and error.code()))
         producer.flush(60)
         return errors[0]
@@ -238,6 +239,7 @@ def test_a_broker_refuses_an_id_of_another_subject(cluster, api, topic):
         assert produce(with_id(foreign + 1), header=header) == KafkaError.INVALID_RECORD
     for header in (of_value, of_value + b"\0", with_id(foreign + 1)):
         assert produce(b"no prefix", header=header) is None
+    assert produce(with_id(foreign + 1), headers=[("__value_schema_id", None)]) is None
 
 
 def test_a_rule_reaches_serializers_and_imports_and_stops_the_produce_command(api, cluster, topic, tmp_path):

@@ -185,6 +185,23 @@ def test_no_id_is_given_out_again_after_a_purge(tmp_path):
         assert api.register("D", record("D")) > highest
 
 
+def test_the_ids_of_another_writer_are_kept_through_config_changes_and_a_purge(tmp_path):
+    with running_cluster(controllers=1) as cluster, serving(cluster.bootstrap, tmp_path / "log") as api:
+        flags = ["--bootstrap", cluster.bootstrap]
+        exported = millrace_command.output("cluster", "config", "--export", *flags)
+        create_topic(cluster.bootstrap, "_schemas", cleanup_policy="compact")
+        key = {"keytype": "SCHEMA", "subject": "A", "version": 1}
+        value = key | definition('"int"', id=7)
+        Confluent().produce(cluster.bootstrap, "_schemas", [Record(json.dumps(value).encode(), json.dumps(key).encode())])
+        wait_until(lambda: "schema.registry.used.id" in cluster.log(), "the id to be recorded")
+        millrace_command.output("cluster", "config", "--import", "-", "--yes", *flags, stdin=exported)
+        millrace_command.output("cluster", "config", "--set", "schema.registry.used.id=1", *flags)
+        millrace_command.output("topic", "delete", "_schemas", "--purge", "--wait", "--yes", *flags)
+        api.restart()
+        wait_until(api.is_ready, "the registry")
+        assert api.register("B", record("B")) == 8
+
+
 def test_commands_use_any_instance_and_the_status_names_those_that_are_down(tmp_path):
     with running_cluster(controllers=1) as cluster, serving(cluster.bootstrap, tmp_path / "log") as api, socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))

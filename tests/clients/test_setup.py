@@ -78,17 +78,18 @@ def test_a_host_is_added_and_certificates_are_renewed_without_other_changes(tmp_
 
 def test_a_cluster_from_an_earlier_release_gets_the_registry_only_if_asked(tmp_path):
     def has_registry():
-        texts = [(tmp_path / name).read_text() for name in ("profile.toml", "prometheus.yml")]
+        texts = [(tmp_path / name).read_text() for name in ("profile.toml", "prometheus.yml", f"{HOSTS[0]}/variables")]
         return [f"{HOSTS[0]}:8081" in it for it in texts] + [(tmp_path / HOSTS[0] / "registry.env").exists()]
 
     output("setup", *HOSTS, "--dir", tmp_path)
-    assert has_registry() == [True] * 3
+    assert has_registry() == [True] * 4
+    (tmp_path / HOSTS[0] / "variables").write_text("ID=1\n")
     for file in [tmp_path / "has-registry", *tmp_path.rglob("registry.*")]:
         file.unlink()
     output("setup", "--renew", "--dir", tmp_path)
-    assert has_registry() == [False] * 3
+    assert has_registry() == [False] * 4
     output("setup", "--with-registry", "--dir", tmp_path)
-    assert has_registry() == [True] * 3
+    assert has_registry() == [True] * 4
 
 
 def test_only_a_comment_may_be_latin_1():

@@ -5,6 +5,7 @@ line `end`. A reader that is a program takes each read as an argument `START:END
 
 import subprocess
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
@@ -94,17 +95,27 @@ def line_of(offset: int, key: bytes | None, value: bytes | None) -> str:
 
 
 def program_reader(command: Sequence[object]) -> Reader:
+    """The limit is on silence, because reading a long log takes any time on a busy host."""
+
     def reader(bootstrap: str, topic: str, reads: Sequence[Read]) -> Iterator[str]:
         arguments = [*map(str, command), bootstrap, topic, *(":".join(map(str, read)) for read in reads)]
         with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as process:
-            watchdog = threading.Timer(WAIT_SECONDS, process.kill)
-            watchdog.daemon = True
-            watchdog.start()
+            has_printed = threading.Event()
+
+            def end_if_silent() -> None:
+                while has_printed.wait(WAIT_SECONDS) and process.poll() is None:
+                    has_printed.clear()
+                    time.sleep(1)
+                process.kill()
+
+            threading.Thread(target=end_if_silent, daemon=True).start()
             try:
-                yield from (line.rstrip("\n") for line in process.stdout or ())
+                for line in process.stdout or ():
+                    has_printed.set()
+                    yield line.rstrip("\n")
                 assert process.wait() == 0, f"the reader exited with status {process.returncode}"
             finally:
-                watchdog.cancel()
                 process.kill()
+                has_printed.set()
 
     return reader

@@ -105,7 +105,8 @@ class Registry(Suite):
                 for _ in ("warm-up", "measured"):
                     before = host.cpu_seconds(pids)
                     for _ in range(self.options.lookups):
-                        assert look_up(connection, request(kind, draw.randint(1, count), self.options.versions)), f"a lookup of {name} has failed"
+                        wanted = request(kind, draw.randint(1, count), self.options.versions)
+                        assert look_up(connection, wanted), f"a lookup of {name} has failed"
                     run[kind] = self.options.lookups / (host.cpu_seconds(pids) - before)
             with ThreadPoolExecutor(LISTINGS) as pool:
                 assert min(pool.map(listed_bytes, [port] * LISTINGS)) > count * len(schema(1)), "a listing is incomplete"

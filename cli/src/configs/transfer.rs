@@ -4,6 +4,8 @@ use super::{Consent, Doubts, Setting, alter, is_set_on, send, warn_about};
 use crate::input;
 use crate::output::{self, Format};
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use config_tables::backup::RESTORE_SEQUENCE;
+use config_tables::schema_validation::USED_ID;
 use controlplane::operator::Table;
 use kafka_client::Client;
 use kafka_client::configs::{Resource, parse_properties};
@@ -14,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::Path;
 
-/// The cluster sets this itself, and nobody may change it.
-const READ_ONLY: &str = "backup.restore.sequence";
+/// The cluster sets these itself.
+const OWN_STATE: [&str; 2] = [RESTORE_SEQUENCE, USED_ID];
 const HEADER: &str = "# An import restores the default of each config that is not listed here.\n";
 
 /// A sensitive config has no value: brokers never reveal it.
@@ -92,7 +94,7 @@ async fn current(client: &mut Client, resource: Resource<'_>) -> Result<Values> 
         .context("cannot describe the configs")?;
     let own = configs
         .into_iter()
-        .filter(|it| is_set_on(resource, it) && it.name != READ_ONLY);
+        .filter(|it| is_set_on(resource, it) && !OWN_STATE.contains(&it.name.as_str()));
     Ok(own.map(|it| (it.name, it.value)).collect())
 }
 

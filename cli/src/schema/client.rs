@@ -117,7 +117,7 @@ pub(super) struct Version {
 pub(crate) struct Registry {
     /// Its instances.
     urls: Vec<Url>,
-    /// The index of the first that has not refused a connection.
+    /// The index of the one to try first.
     current: Cell<usize>,
     cluster: Option<Arc<Settings>>,
     /// The cluster's password goes only to a registry that has asked for it as ours do.
@@ -177,22 +177,27 @@ impl Registry {
             !path.iter().any(is_lost),
             "the subject is empty, `.` or `..`"
         );
-        let mut url = self.url().clone();
-        let segments = url.path_segments_mut();
-        (segments.map_err(|()| anyhow!("the URL has no path"))?)
-            .pop_if_empty()
-            .extend(path);
-        url.set_query(Some(query).filter(|it| !it.is_empty()));
-        let exchanged = self
-            .runtime
-            .block_on(self.exchange(method.clone(), url, body));
-        let error = exchanged.as_ref().err().and_then(|it| it.downcast_ref());
-        let next = self.current.get() + 1;
-        // The request was not sent, so it cannot take effect twice.
-        if error.is_some_and(reqwest::Error::is_connect) && next < self.urls.len() {
-            self.current.set(next);
-            return self.call(method, path, query, body);
-        }
+        let mut attempts = self.urls.len();
+        let exchanged = loop {
+            let mut url = self.url().clone();
+            let segments = url.path_segments_mut();
+            (segments.map_err(|()| anyhow!("the URL has no path"))?)
+                .pop_if_empty()
+                .extend(path);
+            url.set_query(Some(query).filter(|it| !it.is_empty()));
+            let exchanged = self
+                .runtime
+                .block_on(self.exchange(method.clone(), url, body));
+            let error = exchanged.as_ref().err().and_then(|it| it.downcast_ref());
+            let is_unsent = error.is_some_and(reqwest::Error::is_connect);
+            let has_failed = (exchanged.as_ref().ok()).is_none_or(|it| it.0.is_server_error());
+            attempts -= 1;
+            // A change must not take effect twice.
+            if attempts == 0 || !(is_unsent || has_failed && method == Method::GET) {
+                break exchanged;
+            }
+            self.current.set((self.current.get() + 1) % self.urls.len());
+        };
         let (status, bytes) = exchanged.with_context(|| format!("cannot ask {self}"))?;
         if status.is_success() {
             let parsed = serde_json::from_slice(&bytes);

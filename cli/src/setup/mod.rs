@@ -191,6 +191,15 @@ fn set_up_hosts(arguments: &Arguments) -> Result<()> {
         for (name, text) in cluster.files_of(index) {
             directory.read_or_create(name, || Ok(text))?;
         }
+        if let Some(line) = cluster
+            .registry_variable()
+            .filter(|_| arguments.with_registry)
+        {
+            let variables = directory.read("variables")?.unwrap_or_default();
+            if !variables.contains("MILLRACE_REGISTRY=") {
+                directory.write("variables", &format!("{}\n{line}", variables.trim_end()))?;
+            }
+        }
         if is_new || has_new_store {
             store.install(&root, &directory)?;
         }

@@ -41,6 +41,10 @@ impl Cluster {
         self.has_registry.then(|| urls.join(","))
     }
 
+    pub(super) fn registry_variable(&self) -> Option<String> {
+        (self.registry_urls()).map(|it| format!("export MILLRACE_REGISTRY={it}\n"))
+    }
+
     fn if_secured(&self, text: String) -> String {
         if self.is_secured { text } else { String::new() }
     }
@@ -146,9 +150,8 @@ export MILLRACE_SECRET_FILE={INSTALLED}/secret
             addresses(&self.hosts, self.client_port()).join(","),
             self.controller_addresses()
         );
-        let registry = self.registry_urls();
         common
-            + &registry.map_or_else(String::new, |it| format!("export MILLRACE_REGISTRY={it}\n"))
+            + &self.registry_variable().unwrap_or_default()
             + &self.if_secured(format!(
                 "export MILLRACE_TLS_CERT={INSTALLED}/cluster.pem
 export MILLRACE_TLS_KEY={INSTALLED}/cluster.key

@@ -29,6 +29,29 @@ pub(super) fn keep_in_replacement(current: &Configs, change: &mut ConfigChange) 
     }
 }
 
+/// Two registries may report their ids out of order. Only a deletion that names it lowers it.
+pub(super) fn keep_used_schema_id(current: &Configs, change: &mut ConfigChange) {
+    let Some(used) = current.get(USED_ID) else {
+        return;
+    };
+    let number = |text: &str| text.trim().parse::<i32>().ok();
+    let mut is_named = false;
+    for operation in &mut change.operations {
+        if let ConfigOperation::Set(name, value) = operation
+            && name == USED_ID
+        {
+            is_named = true;
+            if number(value).is_some_and(|it| Some(it) < number(used)) {
+                value.clone_from(used);
+            }
+        }
+    }
+    if change.replace_all && !is_named {
+        let kept = ConfigOperation::Set(USED_ID.to_owned(), used.clone());
+        change.operations.push(kept);
+    }
+}
+
 pub(super) fn note_change(image: &mut MetadataImage, resource: &ConfigResource, configs: Configs) {
     match resource {
         ConfigResource::Topic(id) => {

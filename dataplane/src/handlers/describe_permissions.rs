@@ -5,7 +5,7 @@ use super::private_resources::Entry;
 use crate::request::context::RequestContext;
 use control_api::image::MetadataImage;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
-use kafka_client::permissions::{CLUSTER, Check, Permissions, Purpose, parse_names};
+use kafka_client::permissions::{CLUSTER, Check, Purpose, parse_names};
 
 /// It needs no permission, and does not tell whether a topic exists.
 pub(super) async fn entries(
@@ -39,10 +39,9 @@ pub(super) async fn entries(
         } else {
             (ResourceType::Topic, name.as_str())
         };
-        let grants = access.grants_at(address, resource, needs);
         Entry {
             id: position.to_string(),
-            json: Permissions::of(|it| grants.allows(it)).to_json(),
+            json: access.permissions_at(address, resource, needs).to_json(),
         }
     });
     Ok(entries.collect())

@@ -13,6 +13,7 @@ use control_api::audit::Actor;
 use control_api::backup::is_hidden;
 use control_api::readers::ReaderPolicy;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType, WILDCARD};
+use kafka_client::permissions::Permissions;
 use std::net::IpAddr;
 use wire::ApiKey;
 
@@ -119,33 +120,35 @@ impl<'a> Access<'a> {
 
     /// As [`Access::grants`], for this principal at another address. The operation that it
     /// `needs` there is recorded or audited.
-    pub(crate) fn grants_at(
+    pub(crate) fn permissions_at(
         &self,
         address: IpAddr,
         (kind, name): (ResourceType, &str),
         needs: Option<Operation>,
-    ) -> Grants {
+    ) -> Permissions {
         if is_hidden_topic(kind, name) {
-            return Grants::default();
+            return Permissions::of(|_| false);
         }
-        let mut grants = Grants::ALL;
+        let mut permissions = Permissions::of(|_| true);
         if let Some(authorizer) = self.authorizer {
             let requester = Requester {
                 address,
                 ..requester(self.peer)
             };
-            let by_acls = authorizer.grants(&self.shard.acls(), requester, kind, name);
-            if let Some(operation) = needs.filter(|it| !by_acls.allows(*it)) {
-                self.audit(authorizer, address, (operation, kind, name), by_acls);
+            let grants = authorizer.grants(&self.shard.acls(), requester, kind, name);
+            if let Some(operation) = needs.filter(|it| !grants.allows(*it)) {
+                self.audit(authorizer, address, (operation, kind, name), grants);
             }
             if !authorizer.only_audits() {
-                grants = by_acls;
+                permissions = Permissions::of(|it| grants.allows(it));
+            } else if !grants.allows(Operation::Describe) {
+                permissions = permissions.only_audited();
             }
         }
-        if let Some(operation) = needs.filter(|it| grants.allows(*it)) {
+        if let Some(operation) = needs.filter(|it| permissions.allows(*it)) {
             self.record((operation, kind, name));
         }
-        grants
+        permissions
     }
 
     /// Records a listing of these topics as a use of the topic `*`. Many clients list topics that

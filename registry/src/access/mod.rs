@@ -33,7 +33,7 @@ pub(crate) struct Authenticator {
     users: Mutex<Users>,
     /// By name. A user has one new login at a time, so nobody else waits for that user's queue.
     queues: Mutex<HashMap<String, Weak<Queue>>>,
-    new_logins: Semaphore,
+    new_logins: Arc<Semaphore>,
 }
 
 /// By a hash of the name and the password: when the last refused attempt began, and its error.
@@ -61,7 +61,7 @@ impl Authenticator {
             cluster,
             users: Mutex::default(),
             queues: Mutex::default(),
-            new_logins: Semaphore::new(NEW_LOGINS_MAX),
+            new_logins: Arc::new(Semaphore::new(NEW_LOGINS_MAX)),
         }
     }
 
@@ -107,7 +107,9 @@ impl Authenticator {
         }
         let busy = |_| Code::Busy.error("Too many logins are waiting.");
         let queue = self.queue_of(name);
-        let mut refusals = timeout(LOGIN_WAIT_MAX, queue.lock()).await.map_err(busy)?;
+        let mut refusals = timeout(LOGIN_WAIT_MAX, queue.lock_owned())
+            .await
+            .map_err(busy)?;
         if let Some((_, user)) = users().get(&key) {
             return Ok(user.clone());
         }
@@ -115,14 +117,21 @@ impl Authenticator {
         if let Some((_, refusal)) = refusals.get(&key) {
             return Err(refusal.clone());
         }
-        let _permit = (timeout(LOGIN_WAIT_MAX, self.new_logins.acquire()).await).map_err(busy)?;
+        let permit = timeout(LOGIN_WAIT_MAX, self.new_logins.clone().acquire_owned());
+        let permit = permit.await.map_err(busy)?;
         let began = clock::now();
         let logins = self.cluster.settings.as_user(name, password).map(Arc::new);
         let user = Arc::new(User::new(name, logins.collect(), self.brokers.clone()));
-        if let Err(refusal) = user.permissions(&[CLUSTER], check).await {
-            refusals.insert(key, (began, refusal.clone()));
-            return Err(refusal);
-        }
+        // As a task, it keeps its place in both queues if its client hangs up.
+        let logging_in = tokio::spawn(async move {
+            let _permit = permit;
+            if let Err(refusal) = user.permissions(&[CLUSTER], check).await {
+                refusals.insert(key, (began, refusal.clone()));
+                return Err(refusal);
+            }
+            Ok((user, refusals))
+        });
+        let (user, _place) = (logging_in.await).map_err(|error| Code::Internal.error(error))??;
         let mut users = users();
         users.retain(|_, (used_at, _)| now < *used_at + 2 * SESSION_AGE_MAX);
         require!(
@@ -167,7 +176,7 @@ impl Caller {
     }
 
     /// Without a subject, it needs the operation on the cluster.
-    pub(crate) async fn may(&self, operation: Operation, subject: Option<&str>) -> Outcome<bool> {
+    async fn may(&self, operation: Operation, subject: Option<&str>) -> Outcome<bool> {
         let topics = [subject.map_or(CLUSTER, topic_of)];
         let found = self.permissions(&topics, Purpose::Require(operation.code()));
         Ok(found.await?[0].allows(operation))
@@ -192,19 +201,41 @@ impl Caller {
     /// Keeps the items whose subjects the caller may see.
     pub(crate) async fn visible<T>(
         &self,
-        mut items: Vec<T>,
+        items: Vec<T>,
         subject: fn(&T) -> &str,
     ) -> Outcome<Vec<T>> {
+        let found = self.with_permissions(items, subject).await?;
+        Ok(Vec::from_iter(found.into_iter().map(|it| it.0)))
+    }
+
+    /// As [`Caller::visible`], where one item is enough. Only that one is recorded or audited.
+    pub(crate) async fn any_visible<T: Copy>(
+        &self,
+        items: Vec<T>,
+        subject: fn(&T) -> &str,
+    ) -> Outcome<Vec<T>> {
+        let first = items.first().copied();
+        let found = self.with_permissions(items, subject).await?;
+        let best = found.iter().min_by_key(|it| it.1.is_only_audited());
+        let needed = best.map(|it| it.0).or(first);
+        let is_allowed = self
+            .may(Operation::Describe, needed.as_ref().map(subject))
+            .await?;
+        Ok(Vec::from_iter(
+            found.iter().filter(|_| is_allowed).map(|it| it.0),
+        ))
+    }
+
+    async fn with_permissions<T>(
+        &self,
+        items: Vec<T>,
+        subject: fn(&T) -> &str,
+    ) -> Outcome<Vec<(T, Permissions)>> {
         let topics = Vec::from_iter(items.iter().map(|it| topic_of(subject(it))));
-        let mut found = self
-            .permissions(&topics, Purpose::Filter)
-            .await?
-            .into_iter();
-        items.retain(|_| {
-            found
-                .next()
-                .is_some_and(|it| it.allows(Operation::Describe))
-        });
-        Ok(items)
+        let found = self.permissions(&topics, Purpose::Filter).await?;
+        let pairs = items.into_iter().zip(found);
+        Ok(Vec::from_iter(
+            pairs.filter(|it| it.1.allows(Operation::Describe)),
+        ))
     }
 }

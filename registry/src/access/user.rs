@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::time::timeout;
 
 /// A changed ACL or a deleted user takes effect after this long.
@@ -35,7 +35,7 @@ pub(super) struct User {
     logins: Vec<Arc<Settings>>,
     brokers: Brokers,
     known: Mutex<Known>,
-    connection: tokio::sync::Mutex<Option<Connection>>,
+    connection: Arc<tokio::sync::Mutex<Option<Connection>>>,
 }
 
 #[derive(Default)]
@@ -79,7 +79,7 @@ impl User {
             logins,
             brokers,
             known: Mutex::default(),
-            connection: tokio::sync::Mutex::default(),
+            connection: Arc::default(),
         }
     }
 
@@ -110,21 +110,23 @@ impl User {
         let describe = Purpose::Require(Operation::Describe.code());
         let is_read = [Purpose::Filter, Purpose::List, describe].contains(&check.purpose);
         let older = self.remembered(&topics, check, SESSION_AGE_MAX);
-        // As a task, it also ends in order if its client goes.
-        let refresh = || tokio::spawn(self.clone().refresh(topics, check, remembers));
+        let refreshing = async {
+            let connection = self.connection.clone().lock_owned().await;
+            // As a task, the one query of this user goes on if nobody waits for it any more.
+            let task = tokio::spawn(self.clone().refresh(connection, topics, check, remembers));
+            task.await.map_err(|error| Code::Internal.error(error))?
+        };
         let Some(older) = older.filter(|_| is_read) else {
-            return refresh()
-                .await
-                .map_err(|error| Code::Internal.error(error))?;
+            return refreshing.await;
         };
         let waiting_since = lock(&self.known).waiting_since;
         let waited = waiting_since.map_or(Duration::ZERO, |it| clock::now() - it);
         let Some(wait) = READ_WAIT_MAX.checked_sub(waited) else {
             return Ok(older);
         };
-        match timeout(wait, refresh()).await {
-            Ok(Ok(Ok(found))) => Ok(found),
-            Ok(Ok(Err(error))) if error.code == Code::Unauthenticated => Err(error),
+        match timeout(wait, refreshing).await {
+            Ok(Ok(found)) => Ok(found),
+            Ok(Err(error)) if error.code == Code::Unauthenticated => Err(error),
             _ => Ok(older),
         }
     }
@@ -146,11 +148,11 @@ impl User {
 
     async fn refresh(
         self: Arc<Self>,
+        mut connection: OwnedMutexGuard<Option<Connection>>,
         topics: Vec<String>,
         check: Check,
         remembers: bool,
     ) -> Outcome<Vec<Permissions>> {
-        let mut connection = self.connection.lock().await;
         if let Some(found) = self.remembered(&topics, check, PERMISSION_AGE_MAX) {
             return Ok(found);
         }

@@ -9,6 +9,7 @@ use self::response::{Reply, Responses};
 use self::routes::Call;
 use crate::access::{Authenticator, Caller};
 use crate::error::{Code, Outcome, require};
+use crate::schema::Definition;
 use crate::schema::worker::as_one_request;
 use crate::state::State;
 use crate::store::{Snapshot, Store};
@@ -40,6 +41,17 @@ const QUEUE_TIME_MAX: Duration = Duration::from_secs(20);
 enum Work {
     Lookup,
     Check,
+}
+
+impl Work {
+    /// A large schema can take seconds to parse.
+    fn of_lookup(definition: &Definition) -> Work {
+        if definition.text.len() <= SMALL_BODY_BYTES_MAX {
+            Work::Lookup
+        } else {
+            Work::Check
+        }
+    }
 }
 
 pub(crate) struct Registry {

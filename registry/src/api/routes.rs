@@ -150,12 +150,9 @@ impl Call<'_> {
     async fn by_id_in(&self, snapshot: Arc<Snapshot>, id: i32, rest: &[&str]) -> Outcome<Reply> {
         let uses = Vec::from_iter(snapshot.state.uses_of(id));
         require!(!uses.is_empty(), SchemaNotFound, "Schema {id} not found.");
-        let first = uses[0].0;
-        let mut uses = self.caller.visible(uses, |it| it.0).await?;
-        // One subject is enough, so only that one is recorded or audited.
-        let subject = uses.first().map_or(first, |it| it.0);
+        let mut uses = self.caller.any_visible(uses, |it| it.0).await?;
         require!(
-            self.caller.may(Operation::Describe, Some(subject)).await? && !uses.is_empty(),
+            !uses.is_empty(),
             Denied,
             "User {} needs Describe on the topic of a subject with this id.",
             self.caller.name()
@@ -221,15 +218,14 @@ impl Call<'_> {
         {
             return Ok(definition);
         }
+        let work = Work::of_lookup(&definition);
         let serializing = move |state: &State| {
             let invalid = |error| Code::InvalidSchema.error(error);
             let source = state.source(&definition).map_err(invalid)?;
             definition.text = worker::describe(source)?.map_err(invalid)?;
             Ok(definition)
         };
-        self.registry
-            .compute(Work::Lookup, snapshot, serializing)
-            .await
+        self.registry.compute(work, snapshot, serializing).await
     }
 
     /// An error about a reference could otherwise tell what its subject has.
@@ -258,6 +254,7 @@ impl Call<'_> {
         let snapshot = self.registry.store.current().await?;
         let with_deleted = self.query.has("deleted");
         let descriptor = definition.as_descriptor();
+        let work = Work::of_lookup(&definition);
         // This needs no parsing, so it does not wait behind other clients' checks.
         let exact = changes::find_exact(&snapshot.state, subject, &definition, with_deleted);
         let name = subject.to_owned();
@@ -268,11 +265,7 @@ impl Call<'_> {
         };
         let version = match exact {
             Some(version) => version,
-            None => {
-                self.registry
-                    .compute(Work::Lookup, &snapshot, finding)
-                    .await?
-            }
+            None => self.registry.compute(work, &snapshot, finding).await?,
         };
         let formatted = self.formatted(&snapshot, version).await?;
         let response = version_json(&snapshot.state, subject, version, &formatted);
@@ -318,15 +311,12 @@ impl Call<'_> {
             return Ok(response);
         }
         let descriptor = registration.definition.as_descriptor();
+        let work = Work::of_lookup(&registration.definition);
         let request = Arc::new((subject.to_owned(), registration));
         if request.1.id.is_none() {
             let request = request.clone();
             let finding = move |state: &State| changes::repeat(state, &request.0, &request.1);
-            if let Some(response) = self
-                .registry
-                .compute(Work::Lookup, &snapshot, finding)
-                .await?
-            {
+            if let Some(response) = self.registry.compute(work, &snapshot, finding).await? {
                 return Ok(with_descriptor(response, descriptor));
             }
         }

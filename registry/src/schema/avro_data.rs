@@ -29,6 +29,7 @@ enum Shape {
     Object,
     Text,
     Fraction,
+    Integer,
     Other,
 }
 
@@ -39,6 +40,7 @@ fn shape(schema: &Schema) -> Shape {
             Shape::Text
         }
         Encoded::Primitive("float" | "double") => Shape::Fraction,
+        Encoded::Primitive("int" | "long") => Shape::Integer,
         Encoded::Primitive(_) | Encoded::Array(_) | Encoded::Union(_) => Shape::Other,
     }
 }
@@ -56,7 +58,11 @@ fn branch_name(schema: &Schema) -> String {
 
 fn needs_name(branch: &Schema, branches: &[Schema], names: &Names<'_>) -> bool {
     let own = shape(branch);
-    let alike = branches.iter().filter(|it| shape(follow(it, names)) == own);
+    let mut alike = branches.iter().filter(|it| shape(follow(it, names)) == own);
+    // A plain integer goes to the first branch that takes it.
+    if own == Shape::Integer {
+        return alike.next().is_some_and(|it| !std::ptr::eq(it, branch));
+    }
     own != Shape::Other
         && !matches!(encoded(branch), Encoded::Primitive("string" | "double"))
         && alike.count() > 1

@@ -28,6 +28,8 @@ use tokio::sync::oneshot;
 const QUEUED_REQUESTS_MAX: usize = 4_096;
 /// Lookups by id do not ask the brokers, so a deletion for good takes this long to reach them.
 const POLL_PAUSE: Duration = Duration::from_secs(1);
+/// After the highest id could not be recorded.
+const RECORD_PAUSE: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Enough for a leader election, and below the timeouts of common clients.
 const READ_TIME_MAX: Duration = Duration::from_secs(15);
@@ -97,10 +99,8 @@ impl Store {
             serve_reads(topic, &own, &queued_reads).await;
         })?;
         let own = shared.clone();
-        spawn("registry-write", cluster, async move |mut topic| {
-            while let Ok(write) = queued_writes.recv() {
-                serve_write(&mut topic, &own, write).await;
-            }
+        spawn("registry-write", cluster, async move |topic| {
+            serve_writes(topic, &own, &queued_writes).await;
         })?;
         Ok(Store {
             shared,
@@ -204,6 +204,26 @@ async fn serve_reads(mut topic: Topic, shared: &Shared, queue: &Receiver<Read>) 
     }
 }
 
+/// Between writes it records the ids of others: of a mirror, or of an instance that was killed.
+async fn serve_writes(mut topic: Topic, shared: &Shared, queue: &Receiver<Write>) {
+    let mut pause = POLL_PAUSE;
+    loop {
+        match queue.recv_timeout(pause) {
+            Ok(write) => serve_write(&mut topic, shared, write).await,
+            Err(RecvTimeoutError::Timeout) => {
+                let recorded = topic.record_used_id(&shared.snapshot()).await;
+                if let Err(error) = &recorded {
+                    tracing::warn!(error = format!("{error:#}"), "cannot record the highest id");
+                    topic.reload_login();
+                }
+                let is_done = recorded.unwrap_or(false);
+                pause = if is_done { POLL_PAUSE } else { RECORD_PAUSE };
+            }
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
+    }
+}
+
 async fn serve_write(topic: &mut Topic, shared: &Shared, mut write: Write) {
     let mut snapshot = Snapshot::clone(&shared.snapshot());
     let mut failure = "other writes are waiting".to_owned();
@@ -255,7 +275,7 @@ async fn attempt(
     let (position, plan) = &mut write.prepared;
     // An earlier attempt was committed, although its response did not arrive.
     if matches!(topic.watched, Some((_, true))) {
-        topic.record_used_id(snapshot, true).await?;
+        topic.record_used_id(snapshot).await?;
         return Ok(Ok(plan.response.take()));
     }
     if *position != snapshot.position() || snapshot.unstored_highest_id().is_some() {
@@ -278,10 +298,8 @@ async fn attempt(
         records.push((record.key.to_bytes(), value));
     }
     if !records.is_empty() {
-        let next_id = snapshot.state.highest_id.saturating_add(1);
         topic.commit(transaction, snapshot, &records).await?;
-        let has_skipped = highest_id.is_some() || snapshot.state.highest_id > next_id;
-        topic.record_used_id(snapshot, has_skipped).await?;
+        topic.record_used_id(snapshot).await?;
     }
     Ok(Ok(plan.response.take()))
 }

@@ -34,9 +34,6 @@ const FETCH_WAIT_MS: i32 = 500;
 const OFFSET_TIME_MAX: Duration = Duration::from_secs(5);
 const LOCATION_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// The controllers have an id that is less than this far below the highest one.
-const UNRECORDED_IDS_MAX: i32 = 1_000;
-
 /// A state, and the place in the log that it belongs to.
 #[derive(Clone, Default)]
 pub(crate) struct Snapshot {
@@ -64,14 +61,6 @@ impl Snapshot {
         let lost = i32::try_from(self.next_offset - self.records_end - 1).unwrap_or(i32::MAX);
         let highest = self.highest_stored_id.saturating_add(lost);
         self.state.highest_id = self.state.highest_id.max(highest);
-    }
-
-    /// The topic lacks an id that the controllers know, so it was purged or restored.
-    fn skip_ids_around(&mut self, used_id: i32) {
-        if used_id > self.highest_stored_id {
-            let highest = used_id.saturating_add(UNRECORDED_IDS_MAX);
-            self.state.highest_id = self.state.highest_id.max(highest);
-        }
     }
 
     /// The record that keeps the highest id, if no other has it.
@@ -113,7 +102,7 @@ pub(super) struct Topic {
     location: Option<Location>,
     /// So many partitions were found to be the first or empty.
     checked_partitions: i32,
-    /// The id that the controllers had when the last write began.
+    /// The controllers have at least this id.
     used_id: i32,
     /// An offset, and whether a committed record was read at it.
     pub(super) watched: Option<(i64, bool)>,
@@ -342,32 +331,22 @@ impl Topic {
         if policy.and_then(|it| it.value.as_deref()) != Some("compact") {
             bail!("retention would delete schemas; set cleanup.policy=compact on the topic {NAME}");
         }
-        // First, so that the records that are read next include this id unless they are lost.
         self.used_id = (self.client.raise_used_schema_id(&location.leader, 0)).await?;
         let transaction = Transaction::begin(&mut self.client, TRANSACTIONAL_ID).await?;
         self.read_all(&location, snapshot, READ_UNCOMMITTED).await?;
-        snapshot.skip_ids_around(self.used_id);
+        snapshot.state.highest_id = snapshot.state.highest_id.max(self.used_id);
         self.location = Some(location);
         Ok(transaction)
     }
 
-    /// Call it after a commit, and before its response. The offsets tell how many ids a restore
-    /// may have lost, unless a write `has_skipped` some.
-    pub(super) async fn record_used_id(
-        &mut self,
-        snapshot: &Snapshot,
-        has_skipped: bool,
-    ) -> Result<()> {
+    /// Has the controllers keep the highest id. Returns whether they do, which needs level 13.
+    pub(super) async fn record_used_id(&mut self, snapshot: &Snapshot) -> Result<bool> {
         let id = snapshot.highest_stored_id;
-        let is_due = has_skipped || self.used_id == 0 || id - self.used_id >= UNRECORDED_IDS_MAX;
-        if is_due && id > self.used_id {
-            let location = self.location.as_ref().expect("`begin` should come first");
-            self.used_id = self
-                .client
-                .raise_used_schema_id(&location.leader, id)
-                .await?;
+        if id > self.used_id {
+            let broker = self.client.any_broker().await?;
+            self.used_id = self.client.raise_used_schema_id(&broker, id).await?;
         }
-        Ok(())
+        Ok(id <= self.used_id)
     }
 
     /// Commits only if the records directly follow the snapshot, and then reads them back.

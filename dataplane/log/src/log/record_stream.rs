@@ -28,7 +28,7 @@ pub struct RecordInfo {
     pub payload_bytes: u64,
 }
 
-/// For the key and for the value: `None` without such a header, and otherwise its id if valid.
+/// For the key and for the value: `None` if its header is absent or null, and otherwise its id if valid.
 pub type SchemaHeaders = [Option<Option<SchemaId>>; 2];
 
 pub struct RecordStream<'a> {
@@ -148,7 +148,8 @@ impl<'a> RecordStream<'a> {
             self.skip_field(length).await?;
             let length = self.varint()?;
             if let Some(part) = part {
-                found[part] = Some(SchemaId::of_header(self.field_start(length)).map(|it| it.0));
+                let id = SchemaId::of_header(self.field_start(length)).map(|it| it.0);
+                found[part] = (length >= 0).then_some(id);
             }
             self.skip_field(length).await?;
             self.pace.step().await;

@@ -48,6 +48,7 @@ impl Checker {
     }
 
     fn check_message(&mut self, reader: &MessageDescriptor, writer: &MessageDescriptor) {
+        let are_rows = are_rows_of_converter(reader, writer);
         for old in writer.fields() {
             match reader.get_field(old.number()) {
                 Some(new) => self.check_field(&new, &old),
@@ -71,7 +72,7 @@ impl Checker {
                 && !is_reserved(writer, &new)
                 && !is_retired(reader, &old)
                 && !is_retired(writer, &new)
-                && !(is_row_of_converter(reader) && is_row_of_converter(writer))
+                && !are_rows
             {
                 let text = "the reader has it under another number; reserve the old one, or set the level NONE";
                 self.refuse(&old, "FIELD_NUMBER_CHANGED", text);
@@ -136,10 +137,17 @@ impl Checker {
 
 /// Connect's converter numbers a row's columns by position, and reads with the writer's schema.
 /// These are the names that it and Debezium give to rows.
-fn is_row_of_converter(message: &MessageDescriptor) -> bool {
-    let name = message.name();
+fn are_rows_of_converter(reader: &MessageDescriptor, writer: &MessageDescriptor) -> bool {
+    let name = reader.name();
+    let is_by_position =
+        |it: &MessageDescriptor| it.fields().zip(1..).all(|it| it.0.number() == it.1);
+    let shared = writer
+        .fields()
+        .filter_map(|it| reader.get_field_by_name(it.name()));
     (matches!(name, "Key" | "Value") || name.starts_with("ConnectDefault"))
-        && message.fields().zip(1..).all(|(it, n)| it.number() == n)
+        && is_by_position(reader)
+        && is_by_position(writer)
+        && shared.is_sorted_by_key(|it| it.number())
 }
 
 pub(super) fn is_required(field: &FieldDescriptor) -> bool {

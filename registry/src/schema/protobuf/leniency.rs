@@ -1,11 +1,13 @@
 //! Rewrites what protoc accepts and the library refuses.
 
+use super::printer::default_json_name;
 use prost_reflect::prost_types::{DescriptorProto, FileDescriptorProto};
+use prost_reflect::{DynamicMessage, Kind, ReflectMessage, Value};
 use std::collections::{HashMap, HashSet};
 
-use super::printer::default_json_name;
-
 const SYNTAX_FIELD: u32 = 12;
+/// The syntax of a file for which [`needs_proto2`] holds. The parser gives real proto2 files none.
+pub(super) const FORMER_PROTO3: &str = "proto2";
 
 /// The library refuses a proto3 message with fields that differ only in case or `_`. Such a file
 /// is compiled as proto2, which has the same encoding.
@@ -17,6 +19,28 @@ pub(super) fn needs_proto2(file: &FileDescriptorProto) -> bool {
             || message.nested_type.iter().any(has_similar_names)
     }
     file.syntax() == "proto3" && file.message_type.iter().any(has_similar_names)
+}
+
+/// In proto3, a plain field that is absent has its default.
+pub(super) fn set_implied_defaults(message: &mut DynamicMessage) {
+    fn visit(value: &mut Value) {
+        match value {
+            Value::Message(message) => set_implied_defaults(message),
+            Value::List(items) => items.iter_mut().for_each(visit),
+            Value::Map(entries) => entries.values_mut().for_each(visit),
+            _ => {}
+        }
+    }
+    message.fields_mut().for_each(|it| visit(it.1));
+    let descriptor = message.descriptor();
+    if descriptor.parent_file_descriptor_proto().syntax() == FORMER_PROTO3 {
+        for field in descriptor.fields() {
+            if field.containing_oneof().is_none() && !matches!(field.kind(), Kind::Message(_)) {
+                // It sets the default if there is no value.
+                message.get_field_mut(&field);
+            }
+        }
+    }
 }
 
 /// Of two values of a field, the last counts.

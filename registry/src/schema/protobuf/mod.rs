@@ -89,7 +89,7 @@ fn with_accepted_names(file: File) -> File {
     let mut parsed = file.file_descriptor_proto().clone();
     let needs_proto2 = leniency::needs_proto2(&parsed);
     if needs_proto2 {
-        parsed.syntax = None;
+        parsed.syntax = Some(leniency::FORMER_PROTO3.to_owned());
     }
     if leniency::separate_json_names(&mut parsed.message_type) || needs_proto2 {
         File::from_file_descriptor_proto(parsed)
@@ -243,7 +243,9 @@ impl Protobuf {
             message = message.and_then(|it| it.child_messages().nth(index));
         }
         let message = message.context("the schema has no message with its indexes")?;
-        json::print(&DynamicMessage::decode(message, payload)?)
+        let mut decoded = DynamicMessage::decode(message, payload)?;
+        leniency::set_implied_defaults(&mut decoded);
+        json::print(&decoded)
     }
 
     pub(super) fn encode(
