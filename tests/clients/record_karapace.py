@@ -1,4 +1,4 @@
-"""`python record_karapace.py URL BOOTSTRAP` records the topic, the responses and the verdicts of a new Karapace.
+"""`python record_karapace.py URL BOOTSTRAP` records the topic and the responses of a new Karapace.
 
 Karapace has no package, so the tests use this recording. It was made with version 6.2.0."""
 
@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import millrace_command
-import schema_pairs
 from registries import Api, definition, record
 
 FILE = Path(__file__).with_name("karapace.json")
@@ -44,14 +43,5 @@ def record_topic(api: Api, bootstrap: str) -> dict[str, Any]:
     return {"records": records, "registrations": registrations, "responses": {path: api.get(path) for path in paths}, "highest_id": ids[-1]}
 
 
-def record_verdicts(api: Api, kind: str) -> dict[str, str]:
-    pairs = schema_pairs.FORMATS[kind]().pairs()
-    verdicts = "".join(str(int(response["is_compatible"])) for response in schema_pairs.check(api, kind, pairs))
-    return {"pairs_sha256": schema_pairs.digest(pairs), "compatible": verdicts}
-
-
 if __name__ == "__main__":
-    karapace = Api(sys.argv[1])
-    recorded = record_topic(karapace, sys.argv[2])
-    recorded["verdicts"] = {kind: record_verdicts(karapace, kind) for kind in ("PROTOBUF", "JSON")}
-    FILE.write_text(json.dumps(recorded, indent=1) + "\n")
+    FILE.write_text(json.dumps(record_topic(Api(sys.argv[1]), sys.argv[2]), indent=1) + "\n")

@@ -5,6 +5,7 @@ import io
 import json
 import random
 import subprocess
+from pathlib import Path
 
 import fastavro
 import jsonschema
@@ -14,18 +15,17 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.protobuf.unknown_fields import UnknownFieldSet
 
 import java_clients
-import record_karapace
 import schema_pairs
 from libraries import Confluent, Record, create_topic
 from registries import definition, serving
 
 VALUES = 10
-ONLY_KARAPACE_ACCEPTS = {
-    "PROTOBUF": ["add_required", "undo add_required", "package", "undo package", "move_to_oneof", "named_type", "undo named_type"],
-    "JSON": ["additional", "undo additional", "require", "undo add_symbol"],
-}
-# Karapace refuses these. Confluent accepts them, and the next test shows that old data decodes.
-ONLY_KARAPACE_REFUSES = {"PROTOBUF": ["undo move_to_oneof", "make_repeated"]}
+# For each generated pair, whether `isBackwardCompatible` of Confluent's classes, version 8.3.0, finds no problem.
+VERDICTS = Path(__file__).with_name("confluent_verdicts.json")
+# The next test shows that old data decodes after these.
+ONLY_CONFLUENT_REFUSES = {"PROTOBUF": ["undo move_to_oneof", "make_repeated"], "JSON": ["allow_null"]}
+# The manual lists these.
+ONLY_CONFLUENT_ACCEPTS = {"PROTOBUF": ["number", "undo number", "undo make_repeated"]}
 
 
 @pytest.fixture(scope="module")
@@ -55,14 +55,13 @@ def verdicts_of_judge(kind, pairs):
             pytest.skip(missing)
         lines = "".join(f"{pair.old}\t{pair.new}\n" for pair in pairs)
         return subprocess.run(java_clients.command("AvroJudge"), input=lines, capture_output=True, text=True, check=True).stdout
-    recorded = json.loads(record_karapace.FILE.read_text())["verdicts"][kind]
+    recorded = json.loads(VERDICTS.read_text())[kind]
     assert recorded["pairs_sha256"] == schema_pairs.digest(pairs), "record the verdicts again"
     return recorded["compatible"]
 
 
 def is_intended(kind, pair, response):
-    """The changes that Confluent's checker decides as we do, and Karapace does not."""
-    return pair.change in (ONLY_KARAPACE_REFUSES if response["is_compatible"] else ONLY_KARAPACE_ACCEPTS).get(kind, [])
+    return pair.change in (ONLY_CONFLUENT_REFUSES if response["is_compatible"] else ONLY_CONFLUENT_ACCEPTS).get(kind, [])
 
 
 def test_the_verdicts_agree_with_an_independent_judge(judged):
