@@ -360,10 +360,10 @@ pub const BROKER_KEYS: &[ConfigKey] = &[
     string("replica.selector.class", "", &["", RACK_AWARE_SELECTOR], None)
         .shown_unset()
         .documented("The rack-aware selector directs consumers that set client.rack to a replica in that rack."),
-    int(crate::schema_validation::USED_ID, "0", 0, None)
-        .documented("Cluster-wide only. The schema registry sets it, so that no id is reused after a loss of _schemas."),
     int(REPLICA_SLOW_MS, "50", 0, None)
         .documented("A replica that keeps storing records this much later than its peers, and many times slower, leaves the ISR while enough others remain. 0 turns this off."),
+    int(crate::schema_validation::USED_ID, "0", 0, None)
+        .documented("Cluster-wide only. The schema registry sets it, so that no id is reused after a loss of _schemas."),
     boolean(SHARD_BALANCING_ENABLE, "true", None)
         .documented("Move partitions between the shards of a broker when their load is uneven."),
     int("transaction.max.timeout.ms", "900000", 1, None)

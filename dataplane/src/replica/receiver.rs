@@ -322,6 +322,9 @@ impl<I: Io> Receiver<I> {
         if followed.done(partition.follower().discard_if_prefix_is_lost().await)? {
             return Err(Refusal::NotYet);
         }
+        if partition.log().is_partly_loaded() {
+            return self.discard_partial_load(followed).await;
+        }
         match partition.truncation_guard().must_copy_again(to) {
             Permission::Denied => {}
             Permission::Pending => return Err(Refusal::NotYet),
@@ -355,6 +358,32 @@ impl<I: Io> Receiver<I> {
         followed.done(partition.log().clear_loss().await)?;
         followed.stored_copy(partition.follower().forget_earlier_leaders().await)?;
         self.agree(slot, followed, end)
+    }
+
+    /// Another replica has finished the load, and removed superseded values that this log may have.
+    /// A member of the ISR has its records from such a replica. The leader then opens it again.
+    async fn discard_partial_load(&self, followed: &Followed<I>) -> Result<(), Refusal> {
+        let partition = &followed.partition;
+        let is_in_sync = self.shard.with_image(|image| {
+            let topic = image.topics.get(&followed.key.topic);
+            let record = topic.and_then(|it| it.partitions.get(followed.key.partition as usize));
+            record.is_some_and(|it| it.in_sync.contains(&self.shard.broker))
+        });
+        if !is_in_sync {
+            if !partition
+                .truncation_guard()
+                .lower_stored_watermark(Offset(0))
+            {
+                return Err(Refusal::NotYet);
+            }
+            followed.check_current()?;
+            tracing::info!(partition = %partition.identity(), "another replica has finished the load from the backup; discarding this log and replicating from scratch");
+            followed.done(partition.follower().begin_at(Offset(0)).await)?;
+            // An election meanwhile leaves the log as it was.
+            followed.check()?;
+        }
+        followed.done(partition.log().set_partly_loaded(false).await)?;
+        Err(Refusal::NotYet)
     }
 
     /// Whether the follower may remove committed records that the leader lacks. They may be the only copy.

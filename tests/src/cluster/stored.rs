@@ -106,6 +106,21 @@ impl StoredLog {
         })
     }
 
+    /// The offsets, the epoch and the number of records of the first batches that the other lacks.
+    pub fn batches_beside(
+        &self,
+        other: &StoredLog,
+        offsets: Range<i64>,
+    ) -> Vec<(Range<i64>, i32, usize)> {
+        let own = self.batches(offsets);
+        let own = own.filter(|it| !self.is_part_of(other, it.offsets.clone()));
+        let count = |it: &StoredBatch| batches::decode_all(&it.bytes).len();
+        Vec::from_iter(
+            own.take(10)
+                .map(|it| (it.offsets.clone(), it.leader_epoch, count(it))),
+        )
+    }
+
     /// Whether the other log has an identical copy of each batch that this one has among these offsets.
     pub fn is_part_of(&self, other: &StoredLog, offsets: Range<i64>) -> bool {
         self.batches(offsets).all(|batch| {

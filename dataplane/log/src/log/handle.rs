@@ -24,6 +24,7 @@ use crate::log::recovery::open::recover;
 use crate::log::retention::{Retention, RetentionState};
 use crate::log::retry_lookup::RetryLookups;
 use crate::log::segments::allocator::SegmentAllocator;
+use crate::log::segments::segment::ignore_missing;
 use crate::log::segments::set::SegmentSet;
 use crate::log::shared::LogShared;
 use crate::log::state::{Lifecycle, LogState};
@@ -60,6 +61,7 @@ pub(super) struct Parts<I: Io> {
     retention: RetentionState,
     tiered_producers: TieredProducersState,
     opened_clean: bool,
+    is_partly_loaded: Cell<bool>,
     checkpoint_epoch: Option<LeaderEpoch>,
 }
 
@@ -143,6 +145,7 @@ impl<I: Io> Log<I> {
             retention: RetentionState::default(),
             tiered_producers: TieredProducersState::default(),
             opened_clean: found.clean,
+            is_partly_loaded: Cell::new(found.is_partly_loaded),
             checkpoint_epoch: found.checkpoint_epoch,
         });
         parts.reader.record_skipped(found.skipped);
@@ -399,6 +402,28 @@ impl<I: Io> Log<I> {
         self.checkpoints().store_checkpoint(false).await?;
         loss::clear(&self.0.state.io, &self.0.state.directory).await?;
         self.0.loss.set(None);
+        Ok(())
+    }
+
+    /// Whether a load from the backup has begun, and has not removed the superseded values yet.
+    pub fn is_partly_loaded(&self) -> bool {
+        self.0.is_partly_loaded.get()
+    }
+
+    /// The change is durable when this returns.
+    pub async fn set_partly_loaded(&self, is_partly_loaded: bool) -> Result<(), LogError> {
+        if self.is_partly_loaded() == is_partly_loaded {
+            return Ok(());
+        }
+        let LogState { io, directory, .. } = &*self.0.state;
+        let marker = directory.join(loss::PARTLY_LOADED);
+        if is_partly_loaded {
+            io.replace_file(&marker, Vec::new()).await?;
+        } else {
+            ignore_missing(io.remove_file(&marker).await)?;
+            io.sync_directory(directory).await?;
+        }
+        self.0.is_partly_loaded.set(is_partly_loaded);
         Ok(())
     }
 

@@ -274,6 +274,10 @@ impl<I: Io> Load<'_, I> {
             return Ok(());
         }
         ensure!(self.is_elected(), "another replica was elected");
+        let compacted_end = Offset(copy.superseding_end.min(copy.end));
+        if log.cleaner().cleaned().max(Offset(start)) < compacted_end {
+            log.set_partly_loaded(true).await?;
+        }
         if let Some(tier) = &tier {
             let directory =
                 (self.shard).with_image(|it| Directory::of(&it.cluster_id, tier, self.id.1));
@@ -305,9 +309,8 @@ impl<I: Io> Load<'_, I> {
                 .await?;
         }
         // The copy still has the values that compaction had removed from its source.
-        let compacted_end = Offset(copy.superseding_end.min(copy.end));
         cleaner::clean_until(self.shard, self.partition, compacted_end).await?;
-        Ok(())
+        Ok(log.set_partly_loaded(false).await?)
     }
 
     /// Whether the plan is that of one topic, in a cluster that serves others meanwhile.

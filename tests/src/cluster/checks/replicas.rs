@@ -69,8 +69,12 @@ fn compare(cluster: &Cluster, work: &Work, place: &Place) -> bool {
             None => first = Some((log, offsets)),
             Some((known, stored)) => {
                 let common = stored.start.max(offsets.start)..stored.end.min(offsets.end);
-                let is_same = log.agrees_with(known, common, is_compacted);
-                assert!(is_same, "{place} differs on the disk of broker {id}");
+                assert!(
+                    log.agrees_with(known, common.clone(), is_compacted),
+                    "{place} differs on the disk of broker {id}: it has {:?}, and the first has {:?}",
+                    log.batches_beside(known, common.clone()),
+                    known.batches_beside(&log, common)
+                );
             }
         }
     }

@@ -63,6 +63,9 @@ pub(crate) async fn quarantine<I: Io>(io: &I, segment: &Path, range: Range<u64>)
     Ok(())
 }
 
+/// See [`crate::log::Log::is_partly_loaded`].
+pub(crate) const PARTLY_LOADED: &str = "partly-loaded";
+
 /// The marker of a tiered log that has lost the producer state of its uploaded batches.
 pub(crate) const MISSING_PRODUCERS: &str = "producers.missing";
 

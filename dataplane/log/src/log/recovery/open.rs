@@ -10,7 +10,7 @@ use crate::log::recovery::checkpoints::Checkpoints;
 use crate::log::recovery::directory::{load_cleaner_state, make_directory_last, remove_leftovers};
 use crate::log::recovery::gaps::{Gaps, JOURNAL_GAP_FILE};
 use crate::log::recovery::loader::recover_segments;
-use crate::log::recovery::loss::{Loss, MISSING_PRODUCERS, mark_missing_producers};
+use crate::log::recovery::loss::{Loss, MISSING_PRODUCERS, PARTLY_LOADED, mark_missing_producers};
 use crate::log::recovery::recovered::Recovered;
 use crate::log::recovery::synced::SyncedSegment;
 use crate::log::recovery::witness::{self, Witness};
@@ -76,6 +76,7 @@ pub(crate) async fn recover<I: Io>(
     };
     gaps.finish().await?;
     recovered.lacks_producers = names.iter().any(|name| name == MISSING_PRODUCERS);
+    recovered.is_partly_loaded = names.iter().any(|name| name == PARTLY_LOADED);
     let covers_start =
         |it: &Checkpoint| it.log_start == recovered.log_start && it.log_start <= it.recovery.offset;
     if config.is_tiered
