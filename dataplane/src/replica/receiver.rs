@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 
+use control_api::backup::LOAD_EPOCH_MARGIN;
 use control_api::ids::LeaderEpoch;
 use foldhash::HashMap;
 use smallvec::SmallVec;
@@ -369,7 +370,11 @@ impl<I: Io> Receiver<I> {
             let record = topic.and_then(|it| it.partitions.get(followed.key.partition as usize));
             record.is_some_and(|it| it.in_sync.contains(&self.shard.broker))
         });
-        if !is_in_sync {
+        // A restore raises the epoch far above those of the loaded batches and markers. A log with
+        // a nearer one has served since, and may have records that the backup lacks.
+        let served_from = partition.epoch().0.saturating_sub(LOAD_EPOCH_MARGIN / 2);
+        let has_served = (partition.log().latest_epoch()).is_some_and(|it| it.0 > served_from);
+        if !is_in_sync && !has_served {
             if !partition
                 .truncation_guard()
                 .lower_stored_watermark(Offset(0))

@@ -343,7 +343,11 @@ impl Topic {
     pub(super) async fn record_used_id(&mut self, snapshot: &Snapshot) -> Result<bool> {
         let id = snapshot.highest_stored_id;
         if id > self.used_id {
-            let broker = self.client.any_broker().await?;
+            // It has just taken the write, so it is not cut off.
+            let broker = match self.location.take() {
+                Some(location) => location.leader,
+                None => self.client.any_broker().await?,
+            };
             self.used_id = self.client.raise_used_schema_id(&broker, id).await?;
         }
         Ok(id <= self.used_id)

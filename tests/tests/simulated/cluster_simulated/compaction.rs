@@ -42,11 +42,6 @@ fn an_incoming_replica_on_a_full_disk_is_not_elected_for_records_in_its_memory()
 }
 
 #[test]
-fn a_replica_whose_load_was_interrupted_keeps_no_superseded_values() {
-    run(720_003, 3);
-}
-
-#[test]
 fn every_replica_replays_to_the_table_of_the_model() {
     sweep(4, 3);
 }

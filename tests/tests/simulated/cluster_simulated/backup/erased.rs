@@ -5,7 +5,7 @@ use dataplane::io::Io;
 use millrace_tests::cluster::backup::{restore_copy, set_interval, wait_for_requests};
 use millrace_tests::cluster::by_id::Place;
 use millrace_tests::cluster::history::{DAY_MS, begin_load, set_length};
-use millrace_tests::cluster::{Cluster, committed};
+use millrace_tests::cluster::{Cluster, committed, host, stored};
 
 use super::super::rig::Rig;
 use super::super::tiering::offloaded;
@@ -70,6 +70,59 @@ fn a_value_that_compaction_has_removed_is_restored_only_to_an_earlier_time() {
     let uncompacted = [("cleanup.policy", "delete")];
     (rig.cluster).set_configs(ConfigResource::Topic(rig.place.id), &uncompacted);
     assert_restores_match_the_source(&rig);
+}
+
+/// Without its marker file, the replica shows what the file prevents.
+#[test]
+fn a_replica_whose_load_was_interrupted_keeps_no_superseded_value() {
+    const ERASED: &[u8] = b"the erased value";
+    for has_marker in [true, false] {
+        let mut rig = with_history(backed_up(3));
+        write_key(&mut rig, "erased", Some(ERASED));
+        for key in 0..5 {
+            write_key(&mut rig, &key.to_string(), Some(&[0; 2_000]));
+            wait_for_backup(&rig);
+        }
+        write_key(&mut rig, "erased", None);
+        // These fill the tombstone's segment.
+        (5..15).for_each(|key| write_key(&mut rig, &key.to_string(), Some(&[0; 2_000])));
+        wait_for_backup(&rig);
+        rig.cluster.pass(15_000);
+        compact_eagerly(&rig);
+        rig.wait_until("the value is removed", |rig| {
+            !served(&rig.cluster, &rig.place).1.contains(&0)
+        });
+        let at_ms = next_point_ms(&rig);
+        wait_for_backup(&rig);
+        let set_rate = |rig: &Rig, rate: &str| {
+            let configs = [("balancer.bytes.per.second", rate)];
+            (rig.cluster).set_configs(ConfigResource::Broker(None), &configs);
+        };
+        set_rate(&rig, "1000");
+        rig.place = begin_load(&rig.cluster, &rig.place, "copy", Some(at_ms)).unwrap();
+        let has_value = |rig: &Rig, broker: i32| {
+            let log = rig.stored(broker);
+            let mut first = log.batches(0..1);
+            first.any(|batch| batch.bytes.windows(ERASED.len()).any(|it| it == ERASED))
+        };
+        rig.wait_until("the load has begun", |rig| {
+            (1..=3).any(|broker| has_value(rig, broker))
+        });
+        let loader = rig.record().leader.unwrap();
+        rig.kill(loader.0);
+        if !has_marker {
+            let segment = &stored::files(&rig.cluster, loader, &rig.place, "log")[0];
+            let marker = segment.with_file_name("partly-loaded");
+            rig.cluster.simulation.remove_path(&host(loader), &marker);
+        }
+        set_rate(&rig, "1000000");
+        rig.wait_until("another replica has loaded", |rig| {
+            rig.record().in_sync.len() == 2
+        });
+        rig.start(loader.0);
+        rig.wait_for_isr(&[1, 2, 3]);
+        assert_eq!(has_value(&rig, loader.0), !has_marker);
+    }
 }
 
 #[test]
