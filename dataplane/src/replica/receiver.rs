@@ -323,7 +323,7 @@ impl<I: Io> Receiver<I> {
         if followed.done(partition.follower().discard_if_prefix_is_lost().await)? {
             return Err(Refusal::NotYet);
         }
-        if partition.log().is_partly_loaded() {
+        if partition.log().pending_compaction().is_some() {
             return self.discard_partial_load(followed).await;
         }
         match partition.truncation_guard().must_copy_again(to) {
@@ -387,7 +387,7 @@ impl<I: Io> Receiver<I> {
             // An election meanwhile leaves the log as it was.
             followed.check()?;
         }
-        followed.done(partition.log().set_partly_loaded(false).await)?;
+        followed.done(partition.log().set_pending_compaction(None).await)?;
         Err(Refusal::NotYet)
     }
 

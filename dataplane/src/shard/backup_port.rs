@@ -128,8 +128,9 @@ impl RestoreLoads {
         image: &MetadataImage,
         key: PartitionKey,
         epoch: LeaderEpoch,
+        is_partly_loaded: bool,
     ) -> bool {
-        if !is_loading(image, key) {
+        if !is_loading(image, key) && !is_partly_loaded {
             self.complete.borrow_mut().remove(&key);
             return false;
         }

@@ -60,11 +60,9 @@ pub(super) fn slot<I: Io>(
                 (shard.metadata.registration.get()).map(|epoch| RegisteredBroker { id, epoch });
             // The leader's epoch must begin after the restored records.
             let must_load = |image: &_| {
-                shard
-                    .tiering
-                    .backup
-                    .loads
-                    .must_wait(image, key, record.leader_epoch)
+                let is_partly_loaded = partition.log().pending_compaction().is_some();
+                let loads = &shard.tiering.backup.loads;
+                loads.must_wait(image, key, record.leader_epoch, is_partly_loaded)
             };
             if !partition.leads() && shard.with_image(must_load) {
                 resign(partition, record);

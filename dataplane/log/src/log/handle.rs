@@ -12,6 +12,7 @@ use crate::log::checkpointer::Checkpointer;
 use crate::log::checkpoints::Checkpoints;
 use crate::log::cleaner::status::CleanerStatus;
 use crate::log::epochs::EpochStart;
+use crate::log::format::offset_marker::OffsetMarker;
 use crate::log::io_watch::IoWatch;
 use crate::log::missing_producers::{TieredProducers, TieredProducersState};
 use crate::log::producer_budget::ProducerAccount;
@@ -61,7 +62,7 @@ pub(super) struct Parts<I: Io> {
     retention: RetentionState,
     tiered_producers: TieredProducersState,
     opened_clean: bool,
-    is_partly_loaded: Cell<bool>,
+    pending_compaction: Cell<Option<Offset>>,
     checkpoint_epoch: Option<LeaderEpoch>,
 }
 
@@ -145,7 +146,7 @@ impl<I: Io> Log<I> {
             retention: RetentionState::default(),
             tiered_producers: TieredProducersState::default(),
             opened_clean: found.clean,
-            is_partly_loaded: Cell::new(found.is_partly_loaded),
+            pending_compaction: Cell::new(found.pending_compaction),
             checkpoint_epoch: found.checkpoint_epoch,
         });
         parts.reader.record_skipped(found.skipped);
@@ -405,26 +406,30 @@ impl<I: Io> Log<I> {
         Ok(())
     }
 
-    /// Whether a load from the backup has begun, and has not removed the superseded values yet.
-    pub fn is_partly_loaded(&self) -> bool {
-        self.0.is_partly_loaded.get()
+    /// A load from the backup has begun, and has yet to remove the superseded values below this.
+    pub fn pending_compaction(&self) -> Option<Offset> {
+        self.0.pending_compaction.get()
     }
 
     /// The change is durable when this returns.
-    pub async fn set_partly_loaded(&self, is_partly_loaded: bool) -> Result<(), LogError> {
-        if self.is_partly_loaded() == is_partly_loaded {
-            return Ok(());
-        }
+    pub async fn set_pending_compaction(&self, end: Option<Offset>) -> Result<(), LogError> {
         let LogState { io, directory, .. } = &*self.0.state;
-        let marker = directory.join(loss::PARTLY_LOADED);
-        if is_partly_loaded {
-            io.replace_file(&marker, Vec::new()).await?;
-        } else {
-            ignore_missing(io.remove_file(&marker).await)?;
-            io.sync_directory(directory).await?;
+        let _guard = self.0.state.file_lock.lock().await;
+        let marker = OffsetMarker::PARTLY_LOADED;
+        match (self.pending_compaction(), end) {
+            (None, None) => return Ok(()),
+            _ if self.0.state.is_closed() => return Err(LogError::Closed),
+            (old, Some(end)) => {
+                let other = old.filter(|it| *it != end);
+                marker.set(io, directory, other, end).await?;
+            }
+            (Some(old), None) => {
+                ignore_missing(io.remove_file(&directory.join(marker.name(old))).await)?;
+            }
         }
-        self.0.is_partly_loaded.set(is_partly_loaded);
-        Ok(())
+        // The file has this name now, even if the sync fails.
+        self.0.pending_compaction.set(end);
+        Ok(io.sync_directory(directory).await?)
     }
 
     // Leader epochs.

@@ -28,7 +28,7 @@ use crate::io::objects::StoreError;
 use crate::io::{Io, Slice};
 use crate::log::remote::format::Directory;
 use crate::log::remote::reader::RemoteReader;
-use crate::log::{Acknowledgement, AppendError, Offset};
+use crate::log::{Acknowledgement, AppendError, CleanError, Offset};
 use crate::messages::catalog::{BackupNames, Catalog, Piece};
 use crate::partition::Partition;
 use crate::partition::copier::{Attempt, Copier};
@@ -206,14 +206,12 @@ impl<I: Io> Loader<I> {
                 continue;
             };
             if load.is_elected() {
-                let error = error.context(format!("cannot load {}", partition.identity()));
-                self.report(&error).await;
-                shard
-                    .io
-                    .sleep_until(shard.io.now().after_ms(RETRY_MS))
-                    .await;
+                self.pause_after(error, &partition).await;
             }
             return;
+        }
+        if let Err(error) = Box::pin(compact_partial_load(shard, &partition)).await {
+            return self.pause_after(error, &partition).await;
         }
         shard
             .tiering
@@ -222,6 +220,13 @@ impl<I: Io> Loader<I> {
             .complete
             .borrow_mut()
             .insert(key, epoch);
+    }
+
+    async fn pause_after(&self, error: anyhow::Error, partition: &Partition<I>) {
+        let error = error.context(format!("cannot load {}", partition.identity()));
+        self.report(&error).await;
+        let io = &self.shard.io;
+        io.sleep_until(io.now().after_ms(RETRY_MS)).await;
     }
 
     async fn report(&self, error: &anyhow::Error) {
@@ -236,6 +241,28 @@ impl<I: Io> Loader<I> {
         );
         monitor::report(&self.shard.tiering, FailureKind::BackupLoadFailed, &error).await;
     }
+}
+
+/// For a replica whose load was interrupted, and that is elected after another one has finished it.
+async fn compact_partial_load<I: Io>(shard: &Shard<I>, partition: &Partition<I>) -> Result<()> {
+    let log = partition.log();
+    log.truncation().cut_has_ended().await;
+    let Some(end) = log.pending_compaction() else {
+        return Ok(());
+    };
+    log.flush().await?;
+    // These records are from the backup, so they were committed.
+    (partition.follower()).hear_high_watermark(end.min(log.log_end()));
+    let end = end.min(partition.last_stable_offset());
+    match cleaner::clean_until(shard, partition, end).await {
+        // Only a leader or a follower can repair its log, so waiting would not help.
+        Err(error @ CleanError::Corrupt(_)) => tracing::error!(
+            partition = %partition.identity(), %error,
+            "cannot remove the superseded values of an interrupted load"
+        ),
+        cleaned => cleaned?,
+    }
+    Ok(log.set_pending_compaction(None).await?)
 }
 
 impl<I: Io> Load<'_, I> {
@@ -276,7 +303,7 @@ impl<I: Io> Load<'_, I> {
         ensure!(self.is_elected(), "another replica was elected");
         let compacted_end = Offset(copy.superseding_end.min(copy.end));
         if log.cleaner().cleaned().max(Offset(start)) < compacted_end {
-            log.set_partly_loaded(true).await?;
+            log.set_pending_compaction(Some(compacted_end)).await?;
         }
         if let Some(tier) = &tier {
             let directory =
@@ -310,7 +337,7 @@ impl<I: Io> Load<'_, I> {
         }
         // The copy still has the values that compaction had removed from its source.
         cleaner::clean_until(self.shard, self.partition, compacted_end).await?;
-        Ok(log.set_partly_loaded(false).await?)
+        Ok(log.set_pending_compaction(None).await?)
     }
 
     /// Whether the plan is that of one topic, in a cluster that serves others meanwhile.

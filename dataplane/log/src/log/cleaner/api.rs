@@ -220,10 +220,18 @@ impl<'a, I: Io> Cleaner<'a, I> {
         let expired_end = state.expired_end(now_ms, retention_ms.unwrap_or(0));
         // The clock may have gone back since a pass removed some.
         let end = expired_end.max(state.oldest_pass_end());
-        self.removable_end(end.min(self.status.highest_floor()))
+        let end = self.removable_end(end.min(self.status.highest_floor()));
+        end.max(self.status.removed_before_move.get())
     }
 
-    /// Tombstones below this offset may have been removed before this replica copied their batches.
+    /// Takes [`Self::removed_tombstones_end`] from before a move between shards. The leader epoch
+    /// stays the same, and the stored state may be found lost.
+    pub fn resume_after_move(&self, removed_end: Offset) {
+        self.status.removed_before_move.set(removed_end);
+    }
+
+    /// Tombstones below this offset may have been removed before this replica copied their
+    /// batches, or before it lost its stored state.
     pub fn missed_tombstones_end(&self) -> Offset {
         let state = self.status.state.borrow();
         let mut floor = self.status.highest_floor();
@@ -231,7 +239,8 @@ impl<'a, I: Io> Cleaner<'a, I> {
         if state.cleaned < state.accepted_floor {
             floor = floor.max(state.accepted_floor);
         }
-        floor.min(self.copied_end())
+        let forgotten_end = state.forgotten_end.min(self.log.log_end());
+        floor.min(self.copied_end()).max(forgotten_end)
     }
 
     /// Whether this replica or, as far as it knows, any other has ever been cleaned.
@@ -262,6 +271,7 @@ impl<'a, I: Io> Cleaner<'a, I> {
         self.status.earlier_floor.set(earlier_floor);
         let mut state = self.status.state.borrow_mut();
         state.floor = state.floor.min(kept);
+        self.status.removed_before_move.take();
         self.status.leader_cleaned.take();
         self.status.replicas_cleaned.take();
     }

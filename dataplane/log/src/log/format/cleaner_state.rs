@@ -35,6 +35,9 @@ pub(crate) struct CleanerState {
     pub(crate) copied_end: Offset,
     /// The epoch of that leader.
     pub(crate) copied_epoch: LeaderEpoch,
+    /// The log end when the stored state was last found lost. Tombstones below it may have been
+    /// removed. It is stored in the name of a marker file.
+    pub(crate) forgotten_end: Offset,
     /// How far passes had cleaned, and when. Offsets rise.
     passes: Vec<(Offset, i64)>,
 }
@@ -119,7 +122,7 @@ impl CleanerState {
             first_tombstone: Some(Offset(decoder.i64()?)).filter(|offset| offset.0 >= 0),
             copied_end: Offset(decoder.i64()?),
             copied_epoch: LeaderEpoch(decoder.i32()?),
-            passes: Vec::new(),
+            ..CleanerState::default()
         };
         for _ in 0..decoder.count(PASS_BYTES)? {
             state.passes.push((Offset(decoder.i64()?), decoder.i64()?));
@@ -147,6 +150,7 @@ mod tests {
             first_tombstone: Some(Offset(33)),
             copied_end: Offset(25),
             copied_epoch: LeaderEpoch(3),
+            forgotten_end: Offset(0),
             passes: vec![(Offset(30), 1_000), (Offset(70), 2_000)],
         };
         let stored = golden("log-cleaner.1", || state.encode());

@@ -9,26 +9,25 @@
 use std::io;
 use std::path::Path;
 
-use crate::io::{Io, OpenMode};
+use crate::io::Io;
 use crate::log::format::checkpoint::Checkpoint;
+use crate::log::format::offset_marker::OffsetMarker;
 use crate::log::limits::CHECKPOINT_BYTES_MAX;
 use crate::log::segments::segment::ignore_missing;
 use crate::log::types::{Offset, is_shortage};
 
 pub(crate) fn name(start: Offset) -> String {
-    format!("{:020}.start", start.0)
+    OffsetMarker::START.name(start)
 }
 
 /// The log starts that the files of a partition's directory record.
 pub(crate) fn offsets(names: &[String]) -> impl Iterator<Item = Offset> {
-    let digits = names.iter().filter_map(|name| name.strip_suffix(".start"));
-    digits.filter_map(|digits| digits.parse().ok().map(Offset))
+    OffsetMarker::START.offsets(names)
 }
 
 /// The marker is durable once the directory is synced.
 pub(crate) async fn create<I: Io>(io: &I, directory: &Path, start: Offset) -> io::Result<()> {
-    let path = directory.join(name(start));
-    io.open(&path, OpenMode::DirectCreate).await.map(drop)
+    OffsetMarker::START.set(io, directory, None, start).await
 }
 
 /// The checkpoint in the highest marker, unless that is empty or damaged. It may be older than the marker's name.
@@ -57,11 +56,7 @@ pub(crate) async fn advance<I: Io>(
     if to <= from.max(Offset(0)) {
         return Ok(());
     }
-    let (old, new) = (directory.join(name(from)), directory.join(name(to)));
-    match io.rename(&old, &new).await {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => create(io, directory, to).await,
-        renamed => renamed,
-    }
+    OffsetMarker::START.set(io, directory, Some(from), to).await
 }
 
 /// Leaves one marker, for the start that recovery found. A higher one would delete records if the checkpoint were damaged later.

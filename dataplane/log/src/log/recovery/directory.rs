@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use crate::io::Io;
 use crate::log::format::checkpoint::{CHECKPOINT_FILE, Checkpoint};
 use crate::log::format::cleaner_state::{CLEANER_FILE, CLEANER_FILE_BYTES_MAX, CleanerState};
+use crate::log::format::offset_marker::OffsetMarker;
 use crate::log::limits::CHECKPOINT_BYTES_MAX;
+use crate::log::recovery::loss::unless_shortage;
 use crate::log::segments::cleaned::CleanedName;
 use crate::log::segments::segment::{base_of, ignore_missing, segment_path};
 use crate::log::types::Offset;
@@ -130,12 +132,16 @@ pub(super) async fn load_cleaner_state<I: Io>(
 ) -> io::Result<CleanerState> {
     let path = directory.join(CLEANER_FILE);
     let mut state = CleanerState::default();
-    if names.iter().any(|name| name == CLEANER_FILE) {
+    let has_file = names.iter().any(|name| name == CLEANER_FILE);
+    // A pass stores the state before it replaces a segment.
+    let mut is_lost = !has_file && cleaned_files_end > Offset(0);
+    if has_file {
         match CleanerState::decode(&io.read_file(&path, CLEANER_FILE_BYTES_MAX).await?) {
             Ok(stored) => state = stored,
             Err(error) => {
                 let error = error.damage_of(&path)?;
                 tracing::warn!(file = %path.display(), %error, "the cleaner's state is corrupt; the whole log will be cleaned again");
+                is_lost = true;
             }
         }
     }
@@ -151,6 +157,21 @@ pub(super) async fn load_cleaner_state<I: Io>(
         }
     }
     state.planned_end = state.planned_end.max(cleaned_files_end);
+    let marker = OffsetMarker::CLEANER_LOST;
+    let marked = marker.offsets(names).max();
+    state.forgotten_end = marked.unwrap_or_default();
+    if is_lost {
+        state.forgotten_end = state.forgotten_end.max(offsets.end);
+        let stored = async {
+            if marked != Some(state.forgotten_end) {
+                (marker.set(io, directory, marked, state.forgotten_end)).await?;
+                io.sync_directory(directory).await?;
+            }
+            // The next start would otherwise raise the marker again.
+            io.replace_file(&path, state.encode()).await
+        };
+        unless_shortage(stored.await)?;
+    }
     Ok(state)
 }
 

@@ -642,7 +642,7 @@ impl<'a, I: Io> Recovery<'a, I> {
             clean: clean && as_left,
             loss: self.loss,
             lacks_producers: false,
-            is_partly_loaded: false,
+            pending_compaction: None,
             skipped: self.skipped.ranges,
             unreliable_from: self.skipped.unreliable_from,
             log_start,

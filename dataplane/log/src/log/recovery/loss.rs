@@ -63,9 +63,6 @@ pub(crate) async fn quarantine<I: Io>(io: &I, segment: &Path, range: Range<u64>)
     Ok(())
 }
 
-/// See [`crate::log::Log::is_partly_loaded`].
-pub(crate) const PARTLY_LOADED: &str = "partly-loaded";
-
 /// The marker of a tiered log that has lost the producer state of its uploaded batches.
 pub(crate) const MISSING_PRODUCERS: &str = "producers.missing";
 
@@ -76,7 +73,7 @@ pub(crate) async fn mark_missing_producers<I: Io>(io: &I, directory: &Path) -> i
     )
 }
 
-fn unless_shortage(result: io::Result<()>) -> io::Result<()> {
+pub(super) fn unless_shortage(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if is_shortage(&error) => Ok(()),
         result => result,

@@ -5,12 +5,13 @@ use std::path::Path;
 
 use crate::io::Io;
 use crate::log::format::checkpoint::Checkpoint;
+use crate::log::format::offset_marker::OffsetMarker;
 use crate::log::format::start_marker;
 use crate::log::recovery::checkpoints::Checkpoints;
 use crate::log::recovery::directory::{load_cleaner_state, make_directory_last, remove_leftovers};
 use crate::log::recovery::gaps::{Gaps, JOURNAL_GAP_FILE};
 use crate::log::recovery::loader::recover_segments;
-use crate::log::recovery::loss::{Loss, MISSING_PRODUCERS, PARTLY_LOADED, mark_missing_producers};
+use crate::log::recovery::loss::{Loss, MISSING_PRODUCERS, mark_missing_producers};
 use crate::log::recovery::recovered::Recovered;
 use crate::log::recovery::synced::SyncedSegment;
 use crate::log::recovery::witness::{self, Witness};
@@ -76,7 +77,7 @@ pub(crate) async fn recover<I: Io>(
     };
     gaps.finish().await?;
     recovered.lacks_producers = names.iter().any(|name| name == MISSING_PRODUCERS);
-    recovered.is_partly_loaded = names.iter().any(|name| name == PARTLY_LOADED);
+    recovered.pending_compaction = OffsetMarker::PARTLY_LOADED.offsets(&names).max();
     let covers_start =
         |it: &Checkpoint| it.log_start == recovered.log_start && it.log_start <= it.recovery.offset;
     if config.is_tiered

@@ -23,7 +23,7 @@ pub(crate) struct Recovered<I: Io> {
     pub(crate) loss: Option<Loss>,
     /// See [`crate::log::TieredProducers::lacks_producers`].
     pub(crate) lacks_producers: bool,
-    pub(crate) is_partly_loaded: bool,
+    pub(crate) pending_compaction: Option<Offset>,
     pub(crate) skipped: Vec<SkippedRange>,
     /// The first skipped offset, or the start of a transaction that was open there.
     pub(crate) unreliable_from: Option<Offset>,

@@ -30,6 +30,7 @@ pub struct SavedState {
     deletion: DeletionState,
     truncation_guard: GuardState,
     stays_until: Instant,
+    removed_tombstones_end: Offset,
 }
 
 /// The estimated cost of the partition since the last call, in bytes.
@@ -93,6 +94,7 @@ impl SavedState {
             deletion: partition.deletion.clone(),
             truncation_guard: partition.truncation_guard.clone(),
             stays_until: partition.mobility.stays_until.get(),
+            removed_tombstones_end: partition.log().cleaner().removed_tombstones_end(),
         })
     }
 
@@ -108,5 +110,6 @@ impl SavedState {
         partition.deletion = self.deletion;
         partition.truncation_guard = self.truncation_guard;
         partition.mobility.stays_until.set(self.stays_until);
+        (partition.log().cleaner()).resume_after_move(self.removed_tombstones_end);
     }
 }

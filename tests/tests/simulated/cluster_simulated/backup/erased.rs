@@ -1,5 +1,6 @@
 //! No restore serves a record that its source had erased before the restored time.
 
+use control_api::ids::BrokerId;
 use control_api::message::ConfigResource;
 use dataplane::io::Io;
 use millrace_tests::cluster::backup::{restore_copy, set_interval, wait_for_requests};
@@ -72,56 +73,138 @@ fn a_value_that_compaction_has_removed_is_restored_only_to_an_earlier_time() {
     assert_restores_match_the_source(&rig);
 }
 
+const ERASED: &[u8] = b"the erased value";
+
+fn stores_erased_value(rig: &Rig, broker: i32) -> bool {
+    let log = rig.stored(broker);
+    let mut first = log.batches(0..1);
+    first.any(|batch| batch.bytes.windows(ERASED.len()).any(|it| it == ERASED))
+}
+
+fn remove_marker(rig: &Rig, broker: BrokerId, extension: &str) {
+    let marker = &stored::files(&rig.cluster, broker, &rig.place, extension)[0];
+    assert!(rig.cluster.simulation.remove_path(&host(broker), marker));
+}
+
+/// Returns the broker that was killed when it had loaded a value and its tombstone.
+fn interrupt_load(has_marker: bool) -> (Rig, i32) {
+    let mut rig = with_history(backed_up(3));
+    write_key(&mut rig, "erased", Some(ERASED));
+    write_key(&mut rig, "erased", None);
+    for key in 0..15 {
+        write_key(&mut rig, &key.to_string(), Some(&[0; 2_000]));
+        wait_for_backup(&rig);
+    }
+    rig.cluster.pass(15_000);
+    compact_eagerly(&rig);
+    rig.wait_until("the value is removed", |rig| {
+        !served(&rig.cluster, &rig.place).1.contains(&0)
+    });
+    // The restored log then gets no pass of its own.
+    let uncompacted = [("cleanup.policy", "delete")];
+    (rig.cluster).set_configs(ConfigResource::Topic(rig.place.id), &uncompacted);
+    let at_ms = next_point_ms(&rig);
+    wait_for_backup(&rig);
+    let set_rate = |rig: &Rig, rate: &str| {
+        let configs = [("balancer.bytes.per.second", rate)];
+        (rig.cluster).set_configs(ConfigResource::Broker(None), &configs);
+    };
+    set_rate(&rig, "1000");
+    rig.place = begin_load(&rig.cluster, &rig.place, "copy", Some(at_ms)).unwrap();
+    rig.wait_until("the load has begun", |rig| {
+        (1..=3).any(|it| stores_erased_value(rig, it) && rig.stored(it).covers(0..2))
+    });
+    let loader = rig.record().leader.unwrap();
+    rig.kill(loader.0);
+    if !has_marker {
+        remove_marker(&rig, loader, "partly-loaded");
+    }
+    set_rate(&rig, "1000000");
+    rig.wait_until("another replica has loaded", |rig| {
+        rig.record().in_sync.len() == 2
+    });
+    (rig, loader.0)
+}
+
 /// Without its marker file, the replica shows what the file prevents.
 #[test]
 fn a_replica_whose_load_was_interrupted_keeps_no_superseded_value() {
-    const ERASED: &[u8] = b"the erased value";
     for has_marker in [true, false] {
-        let mut rig = with_history(backed_up(3));
+        let (mut rig, loader) = interrupt_load(has_marker);
+        rig.start(loader);
+        rig.wait_for_isr(&[1, 2, 3]);
+        assert_eq!(stores_erased_value(&rig, loader), !has_marker);
+    }
+}
+
+#[test]
+fn a_replica_whose_load_was_interrupted_removes_superseded_values_before_it_leads() {
+    for has_marker in [true, false] {
+        let (mut rig, loader) = interrupt_load(has_marker);
+        rig.wait_until("the load has ended", |rig| {
+            let control = rig.cluster.control.borrow();
+            (control.image().backup.unfinished_load(rig.place.id)).is_none()
+        });
+        for other in (1..=3).filter(|it| *it != loader) {
+            rig.kill(other);
+        }
+        rig.start(loader);
+        rig.elect(loader, true);
+        rig.wait_until("it leads", |rig| {
+            stored::replica(&rig.cluster, BrokerId(loader), &rig.place).is_some_and(|it| it.leads())
+        });
+        assert_eq!(stores_erased_value(&rig, loader), !has_marker);
+    }
+}
+
+/// Merges read the tombstone's range again, but not the value's. The run without the marker file
+/// shows that they do.
+#[test]
+fn a_key_stays_deleted_if_the_cleaner_loses_its_state() {
+    for (is_corrupt, has_marker) in [(true, true), (false, true), (true, false)] {
+        let mut rig = backed_up(1);
+        rig.cluster.pass(15_000);
         write_key(&mut rig, "erased", Some(ERASED));
-        for key in 0..5 {
-            write_key(&mut rig, &key.to_string(), Some(&[0; 2_000]));
+        (0..30).for_each(|key| write_key(&mut rig, &key.to_string(), Some(&[0; 1_000])));
+        wait_for_backup(&rig);
+        write_key(&mut rig, "erased", None);
+        let tombstone = committed::read(&rig.cluster, &rig.place).end - 1;
+        wait_for_backup(&rig);
+        compact_eagerly(&rig);
+        let topic = ConfigResource::Topic(rig.place.id);
+        for _ in 0..3 {
+            rig.cluster.pass(2_000);
+            write_key(&mut rig, "other", Some(b"value"));
+        }
+        rig.wait_until("the tombstone is removed", |rig| {
+            let records = committed::read(&rig.cluster, &rig.place).records;
+            !records.contains_key(&tombstone)
+        });
+        (rig.cluster).set_configs(topic, &[("min.compaction.lag.ms", "86400000")]);
+        wait_for_backup(&rig);
+        rig.stop(1);
+        let broker = BrokerId(1);
+        let file = rig.segments(1)[0].with_file_name("cleaner");
+        if is_corrupt {
+            assert!(rig.cluster.simulation.flip_bit(&host(broker), &file, 10, 0));
+        } else {
+            assert!(rig.cluster.simulation.remove_path(&host(broker), &file));
+        }
+        // The second start finds an intact file.
+        rig.start(1);
+        wait_for_backup(&rig);
+        rig.stop(1);
+        if !has_marker {
+            remove_marker(&rig, broker, "cleaner-lost");
+        }
+        rig.start(1);
+        rig.reconnect();
+        for _ in 0..70 {
+            write_key(&mut rig, "other", Some(b"value"));
             wait_for_backup(&rig);
         }
-        write_key(&mut rig, "erased", None);
-        // These fill the tombstone's segment.
-        (5..15).for_each(|key| write_key(&mut rig, &key.to_string(), Some(&[0; 2_000])));
-        wait_for_backup(&rig);
-        rig.cluster.pass(15_000);
-        compact_eagerly(&rig);
-        rig.wait_until("the value is removed", |rig| {
-            !served(&rig.cluster, &rig.place).1.contains(&0)
-        });
-        let at_ms = next_point_ms(&rig);
-        wait_for_backup(&rig);
-        let set_rate = |rig: &Rig, rate: &str| {
-            let configs = [("balancer.bytes.per.second", rate)];
-            (rig.cluster).set_configs(ConfigResource::Broker(None), &configs);
-        };
-        set_rate(&rig, "1000");
-        rig.place = begin_load(&rig.cluster, &rig.place, "copy", Some(at_ms)).unwrap();
-        let has_value = |rig: &Rig, broker: i32| {
-            let log = rig.stored(broker);
-            let mut first = log.batches(0..1);
-            first.any(|batch| batch.bytes.windows(ERASED.len()).any(|it| it == ERASED))
-        };
-        rig.wait_until("the load has begun", |rig| {
-            (1..=3).any(|broker| has_value(rig, broker))
-        });
-        let loader = rig.record().leader.unwrap();
-        rig.kill(loader.0);
-        if !has_marker {
-            let segment = &stored::files(&rig.cluster, loader, &rig.place, "log")[0];
-            let marker = segment.with_file_name("partly-loaded");
-            rig.cluster.simulation.remove_path(&host(loader), &marker);
-        }
-        set_rate(&rig, "1000000");
-        rig.wait_until("another replica has loaded", |rig| {
-            rig.record().in_sync.len() == 2
-        });
-        rig.start(loader.0);
-        rig.wait_for_isr(&[1, 2, 3]);
-        assert_eq!(has_value(&rig, loader.0), !has_marker);
+        let (restored, _) = restore_copy(&rig.cluster);
+        assert_eq!(served(&restored, &rig.place).1.contains(&0), !has_marker);
     }
 }
 
