@@ -183,6 +183,24 @@ pub(crate) fn find(
     })
 }
 
+/// For a client that has normalized its schema, and so has sorted the values of its enums.
+pub(crate) fn find_normalized(
+    state: &State,
+    subject: &str,
+    definition: &Definition,
+    with_deleted: bool,
+) -> Outcome<Option<Version>> {
+    let wanted = Candidate::new(state, definition)?;
+    let versions = (state.versions_of(subject)).filter(|it| with_deleted || !it.is_deleted);
+    first_where(versions.rev(), |it| {
+        let own = state.fingerprint_for(it.id, &wanted.definition)?;
+        Ok(
+            own.is_some_and(|own| own.normalized == wanted.fingerprint.normalized)
+                && (state.definition_of(it)).has_type_and_references_of(&wanted.definition),
+        )
+    })
+}
+
 /// The response to a registration whose schema the subject has, in any spelling. Serializers
 /// register at every start, which must work in every mode.
 pub(crate) fn repeat(

@@ -305,6 +305,11 @@ impl State {
         level(subject).or_else(|| level(None)).unwrap_or_default()
     }
 
+    pub(crate) fn normalizes(&self, subject: &str) -> bool {
+        let normalize = |subject| self.own_config(subject)?.normalize;
+        normalize(Some(subject)).or_else(|| normalize(None)) == Some(true)
+    }
+
     pub(crate) fn own_mode(&self, subject: Option<&str>) -> Option<Mode> {
         self.modes.get(&subject.map(str::to_owned)).copied()
     }
@@ -348,18 +353,25 @@ impl State {
         definition: &Definition,
         fingerprint: Fingerprint,
     ) -> Outcome<bool> {
-        let stored = self.schemas.get(&id);
-        let Some(stored) = stored.filter(|it| it.definition.schema_type == definition.schema_type)
-        else {
-            return Ok(false);
+        Ok(self.fingerprint_for(id, definition)? == Some(fingerprint))
+    }
+
+    /// That of a stored schema, if it is valid and its format and contract match those of `wanted`.
+    pub(crate) fn fingerprint_for(
+        &self,
+        id: i32,
+        wanted: &Definition,
+    ) -> Outcome<Option<Fingerprint>> {
+        let matches = |it: &Definition| {
+            it.schema_type == wanted.schema_type && it.contract.matches(&wanted.contract)
         };
-        let own = match stored.fingerprint.get() {
-            Some(own) => own,
-            None => {
-                let summary = self.summarize(&stored.definition)?;
-                (stored.fingerprint).get_or_init(|| summary.ok().map(|it| it.fingerprint))
-            }
+        let Some(stored) = self.schemas.get(&id).filter(|it| matches(&it.definition)) else {
+            return Ok(None);
         };
-        Ok(*own == Some(fingerprint) && stored.definition.contract.matches(&definition.contract))
+        if let Some(known) = stored.fingerprint.get() {
+            return Ok(*known);
+        }
+        let summary = self.summarize(&stored.definition)?;
+        Ok(*(stored.fingerprint).get_or_init(|| summary.ok().map(|it| it.fingerprint)))
     }
 }

@@ -1,6 +1,7 @@
 """The registry's REST API: Confluent's responses and error codes, and the limits of a schema."""
 
 import contextlib
+import functools
 import hashlib
 import json
 import os
@@ -213,6 +214,13 @@ def test_bounds_at_the_end_of_64_bits_are_compared(api, topic):
     assert api.refusal("POST", f"/subjects/{topic}-odd/versions", definition({"type": "integer", "multipleOf": 2}, "JSON")).status == 409
 
 
+def test_only_a_normalized_lookup_ignores_the_first_value_of_an_enum(api, topic):
+    number = api.register(topic, "message M { optional E e = 1; } enum E { B = 2; A = 1; }", "PROTOBUF")
+    in_order = definition("message M { optional E e = 1; } enum E { A = 1; B = 2; }", "PROTOBUF")
+    assert api.refusal("POST", f"/subjects/{topic}", in_order).status == 404
+    assert api.call("POST", f"/subjects/{topic}?normalize=true", in_order)["id"] == number
+
+
 def test_clients_that_do_not_read_their_listings_make_room_for_others(cluster, api, topic, tmp_path):
     # Together they are larger than a socket's buffers.
     ids = [api.register(f"{topic}-{number}", record() | {"doc": "x" * 900_000}) for number in range(12)]
@@ -220,10 +228,12 @@ def test_clients_that_do_not_read_their_listings_make_room_for_others(cluster, a
         readers = []
         for _ in range(9):
             reader = stack.enter_context(socket.create_connection(other.address.split(":")))
-            reader.sendall(b"GET /schemas HTTP/1.1\r\nHost: registry\r\n\r\n")
+            reader.sendall(b"GET /schemas HTTP/1.1\r\nHost: registry\r\nConnection: close\r\n\r\n")
             assert reader.recv(12, socket.MSG_WAITALL) == b"HTTP/1.1 200"
             readers.append(reader)
-        assert sum(map(len, iter(lambda: readers[0].recv(1 << 20), b""))) < 12 * 900_000, "the first was cut off for the ninth"
+        # Which one stalls first depends on how fast the socket buffers fill, not on the order of the requests.
+        sizes = [sum(map(len, iter(functools.partial(reader.recv, 1 << 20), b""))) for reader in reversed(readers)]
+        assert sizes[0] > 12 * 900_000 > min(sizes), "an earlier one was cut off for the ninth"
         assert other.get(f"/schemas/ids/{ids[0]}")
     for permanent in ("false", "true"):
         [api.call("DELETE", f"/subjects/{topic}-{number}?permanent={permanent}") for number in range(12)]

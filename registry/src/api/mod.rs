@@ -40,6 +40,7 @@ const QUEUE_TIME_MAX: Duration = Duration::from_secs(20);
 #[derive(Clone, Copy)]
 enum Work {
     Lookup,
+    LargeLookup,
     Check,
 }
 
@@ -49,7 +50,7 @@ impl Work {
         if definition.text.len() <= SMALL_BODY_BYTES_MAX {
             Work::Lookup
         } else {
-            Work::Check
+            Work::LargeLookup
         }
     }
 }
@@ -59,6 +60,7 @@ pub(crate) struct Registry {
     authenticator: Authenticator,
     large_bodies: Budget,
     lookups: Arc<Semaphore>,
+    large_lookups: Arc<Semaphore>,
     checks: Arc<Semaphore>,
     unsent: Responses,
     responses: IntCounterVec,
@@ -77,6 +79,7 @@ impl Registry {
             authenticator,
             large_bodies: Budget::new(LARGE_BODY_BYTES_MAX),
             lookups: Arc::new(Semaphore::new(threads)),
+            large_lookups: Arc::new(Semaphore::new(1)),
             checks: Arc::new(Semaphore::new(threads.div_ceil(2))),
             unsent: Responses::new(),
             responses,
@@ -102,6 +105,7 @@ impl Registry {
     ) -> Outcome<T> {
         let workers = match kind {
             Work::Lookup => &self.lookups,
+            Work::LargeLookup => &self.large_lookups,
             Work::Check => &self.checks,
         };
         let permit = timeout(QUEUE_TIME_MAX, workers.clone().acquire_owned()).await;

@@ -258,9 +258,13 @@ impl Call<'_> {
         // This needs no parsing, so it does not wait behind other clients' checks.
         let exact = changes::find_exact(&snapshot.state, subject, &definition, with_deleted);
         let name = subject.to_owned();
+        let normalizes = self.query.has("normalize") || snapshot.state.normalizes(subject);
         let finding = move |state: &State| {
             state.version(&name, None, with_deleted)?;
-            let found = changes::find(state, &name, &definition, with_deleted)?;
+            let mut found = changes::find(state, &name, &definition, with_deleted)?;
+            if found.is_none() && normalizes {
+                found = changes::find_normalized(state, &name, &definition, with_deleted)?;
+            }
             found.ok_or_else(|| Code::SchemaNotFound.error("Schema not found."))
         };
         let version = match exact {

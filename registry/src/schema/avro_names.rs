@@ -172,13 +172,16 @@ fn without_notes(mut definition: Value) -> Value {
     definition
 }
 
-/// Java leaves out what is empty, and writes a float's default with a point.
+/// Java leaves out what is empty, shortens and sorts aliases, and gives a float's default a point.
 fn spell_as_java(schema: &mut Value) {
     let simplify = |it: &mut Value| {
         let is_float = it["type"] == "float" || it["type"] == "double";
         if let Value::Object(members) = it {
             members.retain(|key, member| match (key.as_str(), member) {
-                ("aliases", Value::Array(names)) => !names.is_empty(),
+                ("aliases", Value::Array(names)) => {
+                    names.sort_by_key(Value::to_string);
+                    !names.is_empty()
+                }
                 ("doc", doc) => *doc != "",
                 ("default", default) if is_float && default.is_number() => {
                     *default = default.as_f64().into();
@@ -188,7 +191,16 @@ fn spell_as_java(schema: &mut Value) {
             });
         }
     };
-    if name_of(schema).is_some() {
+    if let Some(name) = name_of(schema).map(str::to_owned) {
+        let aliases = schema.get_mut("aliases").and_then(Value::as_array_mut);
+        for alias in aliases.into_iter().flatten() {
+            if let Value::String(alias) = alias {
+                *alias = qualified(alias, namespace_of(&name));
+            }
+        }
+        if schema["type"] == "error" {
+            schema["type"] = "record".into();
+        }
         simplify(schema);
         let fields = schema.get_mut("fields").and_then(Value::as_array_mut);
         fields.into_iter().flatten().for_each(simplify);

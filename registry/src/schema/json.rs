@@ -1,7 +1,7 @@
 //! Parses JSON Schemas, and validates values.
 
 use super::json_compatibility::Document;
-use super::json_leniency::{SCHEMA_MAPS, relax};
+use super::json_leniency::{Dialect, SCHEMA_MAPS, relax};
 use super::{Definition, Dependency, parse_json};
 use anyhow::{Context, Result, anyhow, ensure};
 use jsonschema::{Draft, Validator};
@@ -20,6 +20,11 @@ pub(super) struct Json {
 
 impl Json {
     pub(super) fn parse(own: &Definition, dependencies: &[Dependency]) -> Result<Json> {
+        Json::compile(own, dependencies, true)
+            .or_else(|error| Json::compile(own, dependencies, false).map_err(|_| error))
+    }
+
+    fn compile(own: &Definition, dependencies: &[Dependency], has_ids: bool) -> Result<Json> {
         let mut document = parse_json(&own.text)?;
         let normal_form = document.to_string();
         // Confluent's registry reads a dialect that it does not know as draft 7.
@@ -28,7 +33,9 @@ impl Json {
         {
             members.remove("$schema");
         }
-        relax(&mut document);
+        let draft = Draft::Draft7.detect(&document);
+        let dialect = Dialect { draft, has_ids };
+        relax(&mut document, dialect);
         link(&mut document, &Scope::new("", own, dependencies));
         for (
             index,
@@ -38,7 +45,7 @@ impl Json {
         ) in dependencies.iter().enumerate()
         {
             let mut embedded = parse_json(&definition.text).with_context(|| name.clone())?;
-            relax(&mut embedded);
+            relax(&mut embedded, dialect);
             let pointer = pointer_of(index);
             link(
                 &mut embedded,

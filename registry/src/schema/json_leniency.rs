@@ -1,6 +1,7 @@
 //! Rewrites what the JSON Schema library of Confluent's serializers accepts and ours refuses. The
 //! result accepts the same values.
 
+use jsonschema::Draft;
 use serde_json::Value;
 use std::collections::HashSet;
 
@@ -32,9 +33,16 @@ const APPLICATORS: [&str; 15] = [
     "unevaluatedProperties",
 ];
 
-pub(super) fn relax(schema: &mut Value) {
+#[derive(Clone, Copy)]
+pub(super) struct Dialect {
+    pub(super) draft: Draft,
+    /// Some generators give each schema its name as its `id`, and mean the whole document by `#`.
+    pub(super) has_ids: bool,
+}
+
+pub(super) fn relax(schema: &mut Value, dialect: Dialect) {
     let members = match schema {
-        Value::Array(items) => return items.iter_mut().for_each(relax),
+        Value::Array(items) => return items.iter_mut().for_each(|it| relax(it, dialect)),
         Value::Object(members) => members,
         _ => return,
     };
@@ -42,8 +50,13 @@ pub(super) fn relax(schema: &mut Value) {
         ("$comment" | "description" | "examples" | "title", _) => false,
         // The library asserts these in draft 7, and the serializers never do.
         ("contentEncoding" | "contentMediaType", _) => false,
+        // Later drafts have replaced it, and only the library still applies it there.
+        ("dependencies", _) if matches!(dialect.draft, Draft::Draft201909 | Draft::Draft202012) => {
+            false
+        }
         // Generators give each schema its own place as its id.
         ("$id", Value::String(id)) => !id.starts_with("#/"),
+        ("id", Value::String(_)) => dialect.has_ids,
         ("required", Value::Array(names)) => {
             remove_repeats(names);
             !names.is_empty()
@@ -57,7 +70,7 @@ pub(super) fn relax(schema: &mut Value) {
             true
         }
         (key, Value::Object(schemas)) if SCHEMA_MAPS.contains(&key) => {
-            schemas.values_mut().for_each(relax);
+            schemas.values_mut().for_each(|it| relax(it, dialect));
             if key == "patternProperties" {
                 let old = std::mem::take(schemas).into_iter();
                 schemas.extend(old.map(|(pattern, it)| (relax_pattern(&pattern), it)));
@@ -66,7 +79,7 @@ pub(super) fn relax(schema: &mut Value) {
         }
         (key, member) => {
             if APPLICATORS.contains(&key) {
-                relax(member);
+                relax(member, dialect);
             }
             true
         }

@@ -135,7 +135,12 @@ impl Dependency {
 }
 
 /// Equal for texts that differ only in layout, order or spelling.
-pub(crate) type Fingerprint = [u8; 32];
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Fingerprint {
+    exact: [u8; 32],
+    /// As Confluent's `normalize`, it also ignores which value of a Protobuf enum comes first.
+    pub(crate) normalized: [u8; 32],
+}
 
 pub struct Schema(Format);
 
@@ -202,7 +207,12 @@ impl Schema {
             Format::Protobuf(schema) => &schema.normal_form,
             Format::Json(schema) => &schema.normal_form,
         };
-        Sha256::digest(normal_form).into()
+        let exact = Sha256::digest(normal_form).into();
+        let normalized = match &self.0 {
+            Format::Protobuf(schema) => Sha256::digest(schema.with_sorted_enums()).into(),
+            Format::Avro(_) | Format::Json(_) => exact,
+        };
+        Fingerprint { exact, normalized }
     }
 
     /// If not all clients can read the text that was sent.

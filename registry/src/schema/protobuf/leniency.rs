@@ -106,3 +106,27 @@ pub(super) fn with_whole_ranges(text: &str) -> String {
     });
     parts.collect()
 }
+
+/// In an option's value, the library takes only an extension's full name, as in `[a.b.name]: 1`.
+pub(super) fn with_full_extension_names(text: &str, file: &FileDescriptorProto) -> String {
+    let package = file.package();
+    let mut names =
+        Vec::from_iter((file.extension.iter()).map(|it| format!("{package}.{}", it.name())));
+    let mut waiting = Vec::from_iter(file.message_type.iter().map(|it| (package.to_owned(), it)));
+    while let Some((outer, message)) = waiting.pop() {
+        let scope = format!("{outer}.{}", message.name());
+        names.extend((message.extension.iter()).map(|it| format!("{scope}.{}", it.name())));
+        waiting.extend(message.nested_type.iter().map(|it| (scope.clone(), it)));
+    }
+    let qualified = |part: &str| {
+        let (name, rest) = part.split_once(']')?;
+        rest.trim_start().strip_prefix([':', '{', '<'])?;
+        let suffix = format!(".{}", name.trim());
+        let mut matching = names.iter().filter(|it| it.ends_with(&suffix));
+        let only = matching.next().filter(|_| matching.next().is_none())?;
+        Some(format!("{}]{rest}", only.trim_start_matches('.')))
+    };
+    (text.split_inclusive('['))
+        .map(|part| qualified(part).unwrap_or_else(|| part.to_owned()))
+        .collect()
+}

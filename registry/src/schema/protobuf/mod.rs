@@ -8,6 +8,7 @@ mod nesting;
 mod printer;
 
 pub(super) use self::map_entries::write_out_printed;
+use self::printer::EnumOrder;
 use super::Dependency;
 use anyhow::{Context, Result, anyhow, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -137,10 +138,15 @@ fn parse_source(name: &str, text: &str) -> Result<File, protox::Error> {
         text = text.replace(&format!("(confluent.{kind}_meta)"), &absolute);
         uses_options |= text.contains(&absolute);
     }
-    let file = File::from_source(name, &text).or_else(|_| {
+    let mut file = File::from_source(name, &text).or_else(|_| {
         text = leniency::with_whole_ranges(&text);
         File::from_source(name, &text)
     })?;
+    let qualified = leniency::with_full_extension_names(&text, file.file_descriptor_proto());
+    if qualified != text {
+        text = qualified;
+        file = File::from_source(name, &text)?;
+    }
     let imports = &file.file_descriptor_proto().dependency;
     if uses_options && !imports.iter().any(|it| it.ends_with("meta.proto")) {
         return File::from_source(name, &format!("{text}\nimport \"{OPTIONS}\";"));
@@ -198,7 +204,7 @@ impl Protobuf {
             sources.own = File::from_file_descriptor_proto(parsed);
             file = sources.compile()?;
         }
-        let normal_form = printer::print(&file, syntax)?;
+        let normal_form = printer::print(&file, syntax, EnumOrder::Meaningful)?;
         if descriptor.is_some() {
             // The text is what gets stored.
             let parsed = Protobuf::parse(&normal_form, dependencies)?;
@@ -213,6 +219,11 @@ impl Protobuf {
             normal_form,
             is_from_descriptor: false,
         })
+    }
+
+    pub(super) fn with_sorted_enums(&self) -> String {
+        let printed = printer::print(&self.file, self.syntax, EnumOrder::Sorted);
+        printed.expect("its normal form was printed")
     }
 
     pub(super) fn descriptor(&self) -> String {
@@ -237,7 +248,7 @@ impl Protobuf {
         };
         let count = next()?;
         let first = if count == 0 { 0 } else { next()? };
-        let mut message = self.file.messages().nth(first);
+        let mut message = self.indexed_file().messages().nth(first);
         for _ in 1..count {
             let index = next()?;
             message = message.and_then(|it| it.child_messages().nth(index));
@@ -264,22 +275,27 @@ impl Protobuf {
         for index in indexes {
             encoding::encode_varint(u64::from(index.unsigned_abs()) * 2, bytes);
         }
-        let message = DynamicMessage::deserialize(message, value)?;
+        let message = json::parse(&message, value)?;
         check_required(&prost_reflect::Value::Message(message.clone()))?;
         Ok(message.encode(bytes)?)
     }
 
+    /// For a file that only passes on another, Java counts the messages of that one.
+    fn indexed_file(&self) -> FileDescriptor {
+        let is_empty = self.file.messages().len() + self.file.enums().len() == 0;
+        let imported = self.file.public_dependencies().next().filter(|_| is_empty);
+        imported.unwrap_or_else(|| self.file.clone())
+    }
+
     fn message(&self, name: Option<&str>) -> Result<MessageDescriptor> {
+        let file = self.indexed_file();
         let Some(name) = name else {
-            return (self.file.messages().next()).context("the schema has no message");
+            return (file.messages().next()).context("the schema has no message");
         };
-        let names = [
-            name.to_owned(),
-            format!("{}.{name}", self.file.package_name()),
-        ];
+        let names = [name.to_owned(), format!("{}.{name}", file.package_name())];
         let pool = self.file.parent_pool();
         let mut found = names.iter().filter_map(|it| pool.get_message_by_name(it));
-        let found = found.find(|it| it.parent_file() == self.file);
+        let found = found.find(|it| it.parent_file() == file);
         found.with_context(|| format!("the schema has no message {name}"))
     }
 }

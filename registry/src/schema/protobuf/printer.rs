@@ -17,14 +17,27 @@ struct Printer {
     depth: usize,
     syntax: Syntax,
     has_group: bool,
+    enum_order: EnumOrder,
 }
 
-pub(super) fn print(file: &FileDescriptor, syntax: Syntax) -> Result<String> {
+#[derive(Clone, Copy)]
+pub(super) enum EnumOrder {
+    /// The first value is the default, and a number's first name is the one in JSON.
+    Meaningful,
+    Sorted,
+}
+
+pub(super) fn print(
+    file: &FileDescriptor,
+    syntax: Syntax,
+    enum_order: EnumOrder,
+) -> Result<String> {
     let mut printer = Printer {
         text: String::new(),
         depth: 0,
         syntax,
         has_group: false,
+        enum_order,
     };
     let version = if printer.syntax == Syntax::Proto3 {
         3
@@ -196,10 +209,10 @@ impl Printer {
     fn enumeration(&mut self, enumeration: &EnumDescriptor) {
         self.block(&format!("enum {}", enumeration.name()), |printer| {
             printer.option_lines(&enumeration.options());
-            // The first value is the default, and a number's first name is the one in JSON.
             let mut names = Vec::from_iter(&enumeration.enum_descriptor_proto().value);
-            if let Some(others) = names.get_mut(1..) {
-                others.sort_by_key(|it| it.number());
+            match (printer.enum_order, &mut names[..]) {
+                (EnumOrder::Meaningful, [_, others @ ..]) => others.sort_by_key(|it| it.number()),
+                (_, all) => all.sort_by_key(|it| (it.number(), it.name())),
             }
             for value in names
                 .iter()

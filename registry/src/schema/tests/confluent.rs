@@ -135,6 +135,11 @@ fn options_that_confluent_accepts_are_accepted() {
         r#"package io.confluent.shop;
            message A { option (confluent.message_meta) = {rules: [{name: "n", expr: "true"}]}; }"#,
         r#"import "confluent/type/variant.proto";"#,
+        r#"package shop; import "google/protobuf/descriptor.proto";
+           message Note { extensions 5 to 9; extend Note { optional int32 inner = 5; } }
+           extend Note { repeated int32 outer = 6; }
+           extend google.protobuf.MessageOptions { optional Note note = 50000; }
+           message A { option (note) = {[Note.inner]: 1, [outer]: [2]}; }"#,
     ] {
         let schema = parse(SchemaType::Protobuf, text);
         let again = parse(SchemaType::Protobuf, &schema.descriptor().unwrap());
@@ -157,7 +162,15 @@ fn a_schema_has_the_fingerprint_of_the_form_that_java_sends() {
            enum E { option (.confluent.enum_meta) = {doc: "d"};
                     reserved 9 to 11, 14; Z = 0; A = 2; B = 13; }"#,
     ];
-    for (kind, texts) in [(SchemaType::Avro, avro), (SchemaType::Protobuf, protobuf)] {
+    let aliased = [
+        r#"{"type": "error", "name": "a.R", "aliases": ["b.X", "a.Y"], "fields": []}"#,
+        r#"{"type":"record","name":"R","namespace":"a","fields":[],"aliases":["Y","b.X"]}"#,
+    ];
+    for (kind, texts) in [
+        (SchemaType::Avro, avro),
+        (SchemaType::Avro, aliased),
+        (SchemaType::Protobuf, protobuf),
+    ] {
         let [file, sent] = texts.map(|it| parse(kind, it).fingerprint());
         assert_eq!(file, sent, "{kind:?}");
     }
@@ -196,4 +209,57 @@ fn an_integer_keeps_its_branch_of_a_union() {
         schema.encode(json.as_bytes(), None, &mut bytes).unwrap();
         assert_eq!(bytes, payload);
     }
+}
+
+#[test]
+fn an_any_of_an_unknown_type_is_written_as_it_is_printed() {
+    let text = r#"import "google/protobuf/any.proto";
+        message Event { int64 id = 1; repeated google.protobuf.Any list = 2;
+                        map<int32, google.protobuf.Any> map = 3;
+                        oneof body { google.protobuf.Any any = 4; int32 number = 5; } }"#;
+    let schema = parse_protobuf(&[("own", text)]).unwrap();
+    let any = json!({"type_url": "a/b", "value": "eA=="});
+    let value = json!({"id": "7", "list": [{}, any], "map": {"3": any}, "any": {}});
+    assert_eq!(round_trip(&schema, &value, None), value);
+    for wrong in [r#"{"any": {}, "number": 1}"#, r#"{"any": {"other": "x"}}"#] {
+        assert!(
+            schema
+                .encode(wrong.as_bytes(), None, &mut Vec::new())
+                .is_err()
+        );
+    }
+}
+
+#[test]
+fn a_file_with_only_a_public_import_has_the_messages_of_that_file() {
+    let files = [
+        ("a", "message A {} message B { int32 n = 1; }"),
+        ("own", "import public \"a\";"),
+    ];
+    let schema = parse_protobuf(&files).unwrap();
+    assert_eq!(schema.decode(b"\x02\x02\x08\x07").unwrap(), r#"{"n":7}"#);
+    let value = json!({"n": 7});
+    assert_eq!(round_trip(&schema, &value, Some("B")), value);
+}
+
+#[test]
+fn json_keywords_mean_what_they_mean_to_the_serializers() {
+    let accepts = |schema: Value, value: &str| {
+        let schema = parse(SchemaType::Json, &schema.to_string());
+        (schema.encode(value.as_bytes(), None, &mut Vec::new())).is_ok()
+    };
+    for (dialect, is_applied) in [
+        ("http://json-schema.org/draft-07/schema#", true),
+        ("https://json-schema.org/draft/2020-12/schema", false),
+    ] {
+        let schema = json!({"$schema": dialect, "dependencies": {"a": ["b"]}});
+        assert_eq!(accepts(schema, r#"{"a": 1}"#), !is_applied);
+    }
+    let named = json!({
+        "$schema": "http://json-schema.org/draft-04/schema#",
+        "properties": {"a": {"id": "shop.A", "items": {"$ref": "#/definitions/N"}}},
+        "definitions": {"N": {"type": "integer"}},
+    });
+    assert!(accepts(named.clone(), r#"{"a": [1]}"#));
+    assert!(!accepts(named, r#"{"a": ["x"]}"#));
 }
