@@ -3,7 +3,7 @@
 use crate::error::{Code, Outcome, require};
 use crate::record::{Config, Key, KeyType, Mode, Record, StoredVersion};
 use crate::schema::worker::{self, Interruption};
-use crate::schema::{Definition, Fingerprint, SCHEMA_BYTES_MAX};
+use crate::schema::{Definition, Fingerprint, SCHEMA_BYTES_MAX, SchemaType};
 use crate::state::{State, Version};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
@@ -21,6 +21,7 @@ pub(crate) struct Registration {
     pub(crate) definition: Definition,
     pub(crate) id: Option<i32>,
     pub(crate) version: Option<i32>,
+    pub(crate) normalizes: bool,
 }
 
 /// A schema from a request, in the form in which it would be stored.
@@ -190,6 +191,9 @@ pub(crate) fn find_normalized(
     definition: &Definition,
     with_deleted: bool,
 ) -> Outcome<Option<Version>> {
+    if definition.schema_type != SchemaType::Protobuf {
+        return Ok(None);
+    }
     let wanted = Candidate::new(state, definition)?;
     let versions = (state.versions_of(subject)).filter(|it| with_deleted || !it.is_deleted);
     first_where(versions.rev(), |it| {
@@ -212,6 +216,9 @@ pub(crate) fn repeat(
     let mut known = find(state, subject, &inherited, false)?;
     if known.is_none() && inherited != request.definition {
         known = find(state, subject, &request.definition, false)?;
+    }
+    if known.is_none() && (request.normalizes || state.normalizes(subject)) {
+        known = find_normalized(state, subject, &inherited, false)?;
     }
     let known = known.filter(|known| request.id.is_none_or(|it| it == known.id));
     Ok(known.map(|it| version_json(state, subject, it, state.definition_of(it))))

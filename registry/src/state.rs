@@ -241,6 +241,12 @@ impl State {
         similar.chain(self.id_of(definition.guid()))
     }
 
+    /// Whether a version of the subject may be this schema.
+    pub(crate) fn has_outline(&self, subject: &str, definition: &Definition) -> bool {
+        let outline = definition.outline();
+        (self.versions_of(subject)).any(|it| self.outlines.contains(&(outline, it.id)))
+    }
+
     /// In the order of the subjects, from this prefix on.
     pub(crate) fn versions_with_prefix(
         &self,

@@ -219,6 +219,7 @@ def test_only_a_normalized_lookup_ignores_the_first_value_of_an_enum(api, topic)
     in_order = definition("message M { optional E e = 1; } enum E { A = 1; B = 2; }", "PROTOBUF")
     assert api.refusal("POST", f"/subjects/{topic}", in_order).status == 404
     assert api.call("POST", f"/subjects/{topic}?normalize=true", in_order)["id"] == number
+    assert api.call("POST", f"/subjects/{topic}/versions?normalize=true", in_order)["id"] == number
 
 
 def test_clients_that_do_not_read_their_listings_make_room_for_others(cluster, api, topic, tmp_path):

@@ -46,11 +46,21 @@ enum Work {
 
 impl Work {
     /// A large schema can take seconds to parse.
-    fn of_lookup(definition: &Definition) -> Work {
-        if definition.text.len() <= SMALL_BODY_BYTES_MAX {
+    fn of_lookup(state: &State, definition: &Definition) -> Work {
+        let bytes = state.source(definition).map_or(0, |it| it.bytes());
+        if bytes <= SMALL_BODY_BYTES_MAX {
             Work::Lookup
         } else {
             Work::LargeLookup
+        }
+    }
+
+    /// Serializers register known schemas at every start. A descriptor has no outline.
+    fn of_registration(state: &State, subject: &str, definition: &Definition) -> Work {
+        if definition.as_descriptor().is_some() || state.has_outline(subject, definition) {
+            Work::of_lookup(state, definition)
+        } else {
+            Work::Check
         }
     }
 }

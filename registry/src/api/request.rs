@@ -129,6 +129,7 @@ pub(super) fn registration(body: &[u8]) -> Outcome<Registration> {
     let definition = Definition::deserialize(Value::Object(members));
     let invalid = |error| Code::InvalidSchema.error(format!("Invalid schema: {error}"));
     Ok(Registration {
+        normalizes: false,
         definition: definition.map_err(invalid)?,
         id,
         version,

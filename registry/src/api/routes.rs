@@ -218,7 +218,7 @@ impl Call<'_> {
         {
             return Ok(definition);
         }
-        let work = Work::of_lookup(&definition);
+        let work = Work::of_lookup(&snapshot.state, &definition);
         let serializing = move |state: &State| {
             let invalid = |error| Code::InvalidSchema.error(error);
             let source = state.source(&definition).map_err(invalid)?;
@@ -230,7 +230,8 @@ impl Call<'_> {
 
     /// An error about a reference could otherwise tell what its subject has.
     async fn registration(&self) -> Outcome<Registration> {
-        let registration = request::registration(self.body)?;
+        let mut registration = request::registration(self.body)?;
+        registration.normalizes = self.query.has("normalize");
         let references = &registration.definition.references;
         require!(
             references.len() <= REFERENCES_MAX,
@@ -254,15 +255,15 @@ impl Call<'_> {
         let snapshot = self.registry.store.current().await?;
         let with_deleted = self.query.has("deleted");
         let descriptor = definition.as_descriptor();
-        let work = Work::of_lookup(&definition);
         // This needs no parsing, so it does not wait behind other clients' checks.
         let exact = changes::find_exact(&snapshot.state, subject, &definition, with_deleted);
+        let work = Work::of_lookup(&snapshot.state, &definition);
         let name = subject.to_owned();
-        let normalizes = self.query.has("normalize") || snapshot.state.normalizes(subject);
+        let normalizes = self.query.has("normalize");
         let finding = move |state: &State| {
             state.version(&name, None, with_deleted)?;
             let mut found = changes::find(state, &name, &definition, with_deleted)?;
-            if found.is_none() && normalizes {
+            if found.is_none() && (normalizes || state.normalizes(&name)) {
                 found = changes::find_normalized(state, &name, &definition, with_deleted)?;
             }
             found.ok_or_else(|| Code::SchemaNotFound.error("Schema not found."))
@@ -315,7 +316,7 @@ impl Call<'_> {
             return Ok(response);
         }
         let descriptor = registration.definition.as_descriptor();
-        let work = Work::of_lookup(&registration.definition);
+        let work = Work::of_registration(&snapshot.state, subject, &registration.definition);
         let request = Arc::new((subject.to_owned(), registration));
         if request.1.id.is_none() {
             let request = request.clone();

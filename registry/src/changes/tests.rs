@@ -27,6 +27,7 @@ impl Registry {
 
     fn register(&mut self, subject: &str, text: &str) -> Value {
         let request = Registration {
+            normalizes: false,
             definition: Definition {
                 schema_type: SchemaType::Avro,
                 references: Vec::new(),
@@ -41,6 +42,7 @@ impl Registry {
 
     fn register_body(&mut self, subject: &str, body: Value) -> Outcome<Value> {
         let request = Registration {
+            normalizes: false,
             definition: serde_json::from_value(body).unwrap(),
             id: None,
             version: None,

@@ -180,6 +180,23 @@ impl<'a> Decoder<'a> {
         }
     }
 
+    /// Whether the next value is a number that is printed as a string.
+    fn is_not_finite(&self, schema: &Schema) -> bool {
+        match (
+            encoded(schema),
+            self.rest.first_chunk(),
+            self.rest.first_chunk(),
+        ) {
+            (Encoded::Primitive("float"), Some(bytes), _) => {
+                !f32::from_le_bytes(*bytes).is_finite()
+            }
+            (Encoded::Primitive("double"), _, Some(bytes)) => {
+                !f64::from_le_bytes(*bytes).is_finite()
+            }
+            _ => false,
+        }
+    }
+
     /// Replaces the comma after the last member, if there is one.
     fn close(&mut self, bracket: char) {
         self.json.truncate(self.json.trim_end_matches(',').len());
@@ -221,6 +238,8 @@ impl<'a> Decoder<'a> {
                     self.names,
                 );
                 let is_named = needs_name(branch, branches, self.names)
+                    || self.is_not_finite(branch)
+                        && branches.iter().any(|it| shape(it) == Shape::Text)
                     || (self.sole_key(branch)).is_some_and(|key| {
                         (branches.iter()).any(|it| is_name_of(follow(it, self.names), key))
                     });
@@ -449,7 +468,10 @@ impl<'a> Encoder<'a> {
         let named = wrapper
             .and_then(|it| it.iter().next())
             .and_then(|(key, inner)| {
-                let index = (0..branches.len()).find(|it| is_name_of(branch(*it), key))?;
+                let mut fitting = (0..branches.len()).filter(|it| is_name_of(branch(*it), key));
+                let exact = fitting.clone().find(|it| branch_name(branch(*it)) == *key);
+                let index =
+                    exact.or_else(|| fitting.next().filter(|_| fitting.next().is_none()))?;
                 Some((index, inner))
             });
         // A map or a record may have such a key too, but a name comes first.

@@ -6,6 +6,7 @@ use super::{Definition, Dependency, parse_json};
 use anyhow::{Context, Result, anyhow, ensure};
 use jsonschema::{Draft, Validator};
 use serde_json::Value;
+use std::collections::BTreeSet;
 
 /// The member of `definitions` that holds a dependency begins with this.
 const DEPENDENCY_PREFIX: &str = "millrace-reference-";
@@ -26,7 +27,7 @@ impl Json {
 
     fn compile(own: &Definition, dependencies: &[Dependency], has_ids: bool) -> Result<Json> {
         let mut document = parse_json(&own.text)?;
-        let normal_form = document.to_string();
+        let normal_form = format!("{document}{:?}", long_numbers(&own.text));
         // Confluent's registry reads a dialect that it does not know as draft 7.
         if Draft::Draft7.detect(&document) == Draft::Unknown
             && let Value::Object(members) = &mut document
@@ -34,8 +35,7 @@ impl Json {
             members.remove("$schema");
         }
         let draft = Draft::Draft7.detect(&document);
-        let dialect = Dialect { draft, has_ids };
-        relax(&mut document, dialect);
+        relax(&mut document, Dialect { draft, has_ids });
         link(&mut document, &Scope::new("", own, dependencies));
         for (
             index,
@@ -45,7 +45,8 @@ impl Json {
         ) in dependencies.iter().enumerate()
         {
             let mut embedded = parse_json(&definition.text).with_context(|| name.clone())?;
-            relax(&mut embedded, dialect);
+            let draft = draft.detect(&embedded);
+            relax(&mut embedded, Dialect { draft, has_ids });
             let pointer = pointer_of(index);
             link(
                 &mut embedded,
@@ -78,6 +79,13 @@ impl Json {
         let validated = self.validator.validate(value);
         validated.map_err(|error| anyhow!("at #{}: {error}", error.instance_path()))
     }
+}
+
+/// The digits that parsing may round away.
+fn long_numbers(text: &str) -> BTreeSet<&str> {
+    let numbers = text.split(|it: char| !it.is_ascii_digit());
+    let significant = numbers.map(|it| it.trim_matches('0'));
+    BTreeSet::from_iter(significant.filter(|it| it.len() > f64::DIGITS as usize))
 }
 
 fn pointer_of(dependency: usize) -> String {

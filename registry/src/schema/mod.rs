@@ -176,6 +176,11 @@ impl Source {
         })
     }
 
+    pub(crate) fn bytes(&self) -> usize {
+        let dependencies = self.dependencies.iter().map(|it| it.definition.text.len());
+        self.definition.text.len() + dependencies.sum::<usize>()
+    }
+
     fn parse(&self) -> Result<Schema> {
         let Source {
             definition,

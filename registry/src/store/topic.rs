@@ -30,8 +30,8 @@ const CONFIGS: [(&str, &str); 5] = [
 ];
 const FETCH_BYTES_MAX: i32 = 1 << 20;
 const FETCH_WAIT_MS: i32 = 500;
-/// A paused broker would otherwise hold a read for the client's whole timeout.
-const OFFSET_TIME_MAX: Duration = Duration::from_secs(5);
+/// A paused broker would otherwise hold a request for the client's whole timeout.
+const CALL_TIME_MAX: Duration = Duration::from_secs(5);
 const LOCATION_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// A state, and the place in the log that it belongs to.
@@ -113,6 +113,11 @@ fn overtaken() -> anyhow::Error {
     Refusal(ErrorCode::ProducerFenced.code()).into()
 }
 
+async fn in_time<T>(call: impl Future<Output = Result<T>>) -> Result<T> {
+    let late = |_| Refusal(ErrorCode::RequestTimedOut.code());
+    (monoio::time::timeout(CALL_TIME_MAX, call).await).map_err(late)?
+}
+
 pub(super) fn is_conflict(error: &anyhow::Error) -> bool {
     matches!(
         code_of(error),
@@ -161,7 +166,9 @@ impl Topic {
         self.location
             .take_if(|it| now > it.found_at + LOCATION_AGE_MAX);
         if self.location.is_none() {
-            let metadata = self.client.metadata(Some(&[NAME])).await?;
+            // This may have to try several brokers.
+            self.client.any_broker().await?;
+            let metadata = in_time(self.client.metadata(Some(&[NAME]))).await?;
             let Some(partitions) = metadata.topics.get(NAME) else {
                 if snapshot.topic_id.is_none() {
                     return Ok(None);
@@ -221,10 +228,7 @@ impl Topic {
 
     async fn offset(&mut self, location: &Location, timestamp: i64, isolation: i8) -> Result<i64> {
         let offset = (self.client).offset_on(&location.leader, (NAME, 0), timestamp, isolation);
-        let late = |_| Refusal(ErrorCode::RequestTimedOut.code());
-        monoio::time::timeout(OFFSET_TIME_MAX, offset)
-            .await
-            .map_err(late)?
+        in_time(offset).await
     }
 
     /// Waits until the transactions below `end` are decided.
@@ -343,12 +347,11 @@ impl Topic {
     pub(super) async fn record_used_id(&mut self, snapshot: &Snapshot) -> Result<bool> {
         let id = snapshot.highest_stored_id;
         if id > self.used_id {
-            // It has just taken the write, so it is not cut off.
-            let broker = match self.location.take() {
-                Some(location) => location.leader,
-                None => self.client.any_broker().await?,
-            };
-            self.used_id = self.client.raise_used_schema_id(&broker, id).await?;
+            // A leader that was just found is not cut off.
+            let location = self.locate(snapshot).await?;
+            self.forget_leader();
+            let broker = location.context("the topic does not exist")?.leader;
+            self.used_id = in_time(self.client.raise_used_schema_id(&broker, id)).await?;
         }
         Ok(id <= self.used_id)
     }

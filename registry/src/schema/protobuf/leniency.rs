@@ -1,5 +1,6 @@
 //! Rewrites what protoc accepts and the library refuses.
 
+use super::nesting;
 use super::printer::default_json_name;
 use prost_reflect::prost_types::{DescriptorProto, FileDescriptorProto};
 use prost_reflect::{DynamicMessage, Kind, ReflectMessage, Value};
@@ -126,7 +127,14 @@ pub(super) fn with_full_extension_names(text: &str, file: &FileDescriptorProto) 
         let only = matching.next().filter(|_| matching.next().is_none())?;
         Some(format!("{}]{rest}", only.trim_start_matches('.')))
     };
-    (text.split_inclusive('['))
-        .map(|part| qualified(part).unwrap_or_else(|| part.to_owned()))
-        .collect()
+    let brackets = nesting::code(text).filter(|it| it.1 == b'[');
+    let mut result = String::new();
+    let mut start = 0;
+    for end in brackets.map(|it| it.0 + 1).chain([text.len()]) {
+        let part = &text[start..end];
+        let changed = qualified(part).filter(|_| start > 0);
+        result += changed.as_deref().unwrap_or(part);
+        start = end;
+    }
+    result
 }

@@ -54,6 +54,7 @@ pub(super) struct Protobuf {
     file: FileDescriptor,
     /// That of `file` may differ. See [`leniency::needs_proto2`].
     syntax: Syntax,
+    naming: json::Naming,
     pub(super) normal_form: String,
     /// Some clients send a `FileDescriptorProto` in Base64.
     pub(super) is_from_descriptor: bool,
@@ -214,6 +215,7 @@ impl Protobuf {
             });
         }
         Ok(Protobuf {
+            naming: json::Naming::for_pool(file.parent_pool()),
             file,
             syntax,
             normal_form,
@@ -256,7 +258,7 @@ impl Protobuf {
         let message = message.context("the schema has no message with its indexes")?;
         let mut decoded = DynamicMessage::decode(message, payload)?;
         leniency::set_implied_defaults(&mut decoded);
-        json::print(&decoded)
+        json::print(&decoded, self.naming)
     }
 
     pub(super) fn encode(

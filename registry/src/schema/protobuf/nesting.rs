@@ -8,21 +8,14 @@ use prost_reflect::{DynamicMessage, Value};
 pub(super) fn check(text: &str) -> Result<()> {
     let mut brackets = 0_usize;
     let mut dots = 0;
-    let mut rest = text.as_bytes();
-    while let Some((byte, after)) = rest.split_first() {
-        rest = after;
+    for (_, byte) in code(text) {
         match byte {
-            b'"' | b'\'' => rest = after_string(rest, *byte),
-            b'/' if rest.starts_with(b"/") => rest = after_text(rest, b"\n"),
-            b'/' if rest.starts_with(b"*") => rest = after_text(&rest[1..], b"*/"),
-            // An option's value may have such comments.
-            b'#' => rest = after_text(rest, b"\n"),
             b'{' | b'<' | b'[' => brackets += 1,
             b'}' | b'>' | b']' => brackets = brackets.saturating_sub(1),
             b'.' => dots += 1,
             _ => {}
         }
-        if b";=,:{}".contains(byte) {
+        if b";=,:{}".contains(&byte) {
             dots = 0;
         }
         ensure!(
@@ -31,6 +24,24 @@ pub(super) fn check(text: &str) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// The bytes outside strings and comments, with their positions.
+pub(super) fn code(text: &str) -> impl Iterator<Item = (usize, u8)> {
+    let mut rest = text.as_bytes();
+    std::iter::from_fn(move || {
+        let position = text.len() - rest.len();
+        let byte = *rest.split_off_first()?;
+        match byte {
+            b'"' | b'\'' => rest = after_string(rest, byte),
+            b'/' if rest.starts_with(b"/") => rest = after_text(rest, b"\n"),
+            b'/' if rest.starts_with(b"*") => rest = after_text(&rest[1..], b"*/"),
+            // An option's value may have such comments.
+            b'#' => rest = after_text(rest, b"\n"),
+            _ => {}
+        }
+        Some((position, byte))
+    })
 }
 
 /// For a descriptor, whose uninterpreted options would go through the parser. Compilers leave none.

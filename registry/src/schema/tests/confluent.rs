@@ -263,3 +263,71 @@ fn json_keywords_mean_what_they_mean_to_the_serializers() {
     assert!(accepts(named.clone(), r#"{"a": [1]}"#));
     assert!(!accepts(named, r#"{"a": ["x"]}"#));
 }
+
+#[test]
+fn what_is_printed_is_written_as_the_same_bytes() {
+    let event = |name: &str| json!({"type": "record", "name": name, "fields": []});
+    let events = json!([event("a.Event"), event("Event")]).to_string();
+    let not_a_number = [&[2][..], &f64::NAN.to_le_bytes()].concat();
+    let renamed = r#"syntax = "proto3";
+        message M { string name = 1 [json_name = "old"]; string title = 2 [json_name = "name"]; }"#;
+    let extended = r#"import "google/protobuf/any.proto";
+        message M { optional google.protobuf.Any any = 1; extensions 5; }
+        extend M { optional string note = 5; }"#;
+    for (kind, text, payload) in [
+        (SchemaType::Avro, events.as_str(), &b"\x02"[..]),
+        (SchemaType::Avro, r#"["string", "double"]"#, &not_a_number),
+        (SchemaType::Protobuf, renamed, b"\0\x0a\x01a\x12\x01b"),
+        (
+            SchemaType::Protobuf,
+            extended,
+            b"\0\x0a\x05\x0a\x03a/b\x2a\x01n",
+        ),
+    ] {
+        let schema = parse(kind, text);
+        let json = schema.decode(payload).unwrap();
+        let mut bytes = Vec::new();
+        schema.encode(json.as_bytes(), None, &mut bytes).unwrap();
+        assert_eq!(bytes, payload, "{json}");
+    }
+}
+
+#[test]
+fn an_any_with_too_many_inside_it_is_not_unpacked() {
+    use prost_reflect::prost::encoding::bytes;
+    let text = r#"import "google/protobuf/any.proto"; message M { google.protobuf.Any any = 1; }"#;
+    let schema = parse_protobuf(&[("own", text)]).unwrap();
+    let mut message = Vec::new();
+    for depth in 1..20 {
+        let mut any = Vec::new();
+        bytes::encode(1, &b"type.googleapis.com/M".to_vec(), &mut any);
+        bytes::encode(2, &std::mem::take(&mut message), &mut any);
+        bytes::encode(1, &any, &mut message);
+        let json = schema.decode(&[&[0][..], &message].concat()).unwrap();
+        assert_eq!(json.contains("@type"), depth <= 8, "{depth}");
+    }
+}
+
+#[test]
+fn schemas_that_differ_in_a_string_or_a_last_digit_are_different() {
+    let with_default = |default: &str| {
+        format!(
+            r#"package p; extend M {{ optional string note = 5; }}
+               message M {{ optional string s = 1 [default = "{default}"]; extensions 5; }}"#
+        )
+    };
+    let bounds = ["99999999999999999999", "100000000000000000001"];
+    for (kind, texts) in [
+        (
+            SchemaType::Protobuf,
+            ["[note]: x", "[p.note]: x"].map(with_default),
+        ),
+        (
+            SchemaType::Json,
+            bounds.map(|it| format!(r#"{{"maximum": {it}}}"#)),
+        ),
+    ] {
+        let [one, other] = texts.map(|it| parse(kind, &it).fingerprint());
+        assert_ne!(one, other, "{kind:?}");
+    }
+}
