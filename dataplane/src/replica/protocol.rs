@@ -182,6 +182,8 @@ const BEGIN_WITH_PRODUCERS: u8 = 10;
 const BUNDLE: u8 = 11;
 const RESEND_TO_LEADER: u8 = 13;
 const ARRIVALS: u8 = 14;
+/// From feature level 13 on.
+const CLEANING_AFTER_LOSS: u8 = 15;
 const OPENED: u8 = 65;
 const READY: u8 = 66;
 const STORED: u8 = 67;
@@ -369,6 +371,11 @@ impl ToFollower<'_> {
                 let frame = FrameWriter::new(bytes, RESEND_TO_LEADER, 0);
                 frame.u32(slot.0).offset(*from).end();
             }
+            ToFollower::Cleaning { slot, progress } if progress.forgotten_end > Offset(0) => {
+                let frame = FrameWriter::new(bytes, CLEANING_AFTER_LOSS, 0).u32(slot.0);
+                let frame = frame.offset(progress.floor).offset(progress.cleaned);
+                frame.offset(progress.forgotten_end).end();
+            }
             ToFollower::Cleaning { slot, progress } => {
                 let frame = FrameWriter::new(bytes, CLEANING, 0).u32(slot.0);
                 frame.offset(progress.floor).offset(progress.cleaned).end();
@@ -450,11 +457,16 @@ impl<'a> ToFollower<'a> {
                 slot,
                 from: offset(reader)?,
             },
-            CLEANING => ToFollower::Cleaning {
+            CLEANING | CLEANING_AFTER_LOSS => ToFollower::Cleaning {
                 slot,
                 progress: CleaningProgress {
                     floor: offset(reader)?,
                     cleaned: offset(reader)?,
+                    forgotten_end: if kind == CLEANING {
+                        Offset(0)
+                    } else {
+                        offset(reader)?
+                    },
                 },
             },
             ARRIVALS => ToFollower::Arrivals {

@@ -7,7 +7,6 @@ use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 
-use control_api::backup::LOAD_EPOCH_MARGIN;
 use control_api::ids::LeaderEpoch;
 use foldhash::HashMap;
 use smallvec::SmallVec;
@@ -31,6 +30,7 @@ use crate::partition::leader::successors::Successor;
 use crate::partition::placement::routes::PartitionKey;
 use crate::partition::{Permission, prefetch};
 use crate::shard::Shard;
+use crate::shard::backup_port::has_served_since_load;
 use crate::task::log_limit::LogLimit;
 use crate::task::select;
 
@@ -370,11 +370,7 @@ impl<I: Io> Receiver<I> {
             let record = topic.and_then(|it| it.partitions.get(followed.key.partition as usize));
             record.is_some_and(|it| it.in_sync.contains(&self.shard.broker))
         });
-        // A restore raises the epoch far above those of the loaded batches and markers. A log with
-        // a nearer one has served since, and may have records that the backup lacks.
-        let served_from = partition.epoch().0.saturating_sub(LOAD_EPOCH_MARGIN / 2);
-        let has_served = (partition.log().latest_epoch()).is_some_and(|it| it.0 > served_from);
-        if !is_in_sync && !has_served {
+        if !is_in_sync && !has_served_since_load(partition) {
             if !partition
                 .truncation_guard()
                 .lower_stored_watermark(Offset(0))

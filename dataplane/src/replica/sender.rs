@@ -366,7 +366,14 @@ impl<I: Io> Sender<I> {
             let (slot, before) = (fed.slot.get(), log_start);
             message.add(&ToFollower::Delete { slot, before });
         }
-        if let Some(progress) = partition.compaction().cleaning_progress()
+        let mut progress = partition.compaction().cleaning_progress();
+        if let Some(progress) = &mut progress
+            && progress.forgotten_end > Offset(0)
+            && self.shard.image().feature_level < Level::GUARDED_RESTORES
+        {
+            progress.forgotten_end = Offset(0);
+        }
+        if let Some(progress) = progress
             && fed.change(|feed| feed.tells_cleaning(progress))
         {
             let slot = fed.slot.get();

@@ -4,6 +4,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use config_tables::backup::BackupConfig;
+use control_api::backup::LOAD_EPOCH_MARGIN;
 use control_api::failures::FailureKind;
 use control_api::ids::{BrokerId, LeaderEpoch};
 use control_api::image::MetadataImage;
@@ -11,8 +12,9 @@ use control_api::level::Level;
 use futures::channel::{mpsc, oneshot};
 use futures::future::join_all;
 
-use crate::io::Instant;
+use crate::io::{Instant, Io};
 use crate::messages::backup::{BackupRequest, BackupResponse};
+use crate::partition::Partition;
 use crate::partition::placement::routes::PartitionKey;
 use crate::settings::ShardSettings;
 use crate::task::event::Event;
@@ -119,6 +121,13 @@ impl BackupPort {
         let hold = self.retention_hold.get().filter(|it| now < it.until);
         hold.map_or(u64::MAX, |it| it.index)
     }
+}
+
+/// A restore raises the epoch far above those of the loaded batches and markers. A log with a
+/// nearer one has served since, and may have records that the backup lacks.
+pub(crate) fn has_served_since_load<I: Io>(partition: &Partition<I>) -> bool {
+    let served_from = partition.epoch().0.saturating_sub(LOAD_EPOCH_MARGIN / 2);
+    (partition.log().latest_epoch()).is_some_and(|it| it.0 > served_from)
 }
 
 impl RestoreLoads {

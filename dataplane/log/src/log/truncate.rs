@@ -330,6 +330,7 @@ impl<I: Io> Truncation<'_, I> {
         } else {
             Offset(0)
         };
+        let removed_end = self.log.cleaner().removed_tombstones_end();
         let found = recover(&state.io, &state.directory, config, None).await?;
         found
             .active
@@ -349,6 +350,7 @@ impl<I: Io> Truncation<'_, I> {
         parts.retry_lookups.clear();
         self.log.abort_index().clear_cache();
         parts.cleaner.state.replace(found.cleaner);
+        (self.log.cleaner()).resume_after_reload(removed_end.min(found.log_end));
         parts.loss.set(found.loss);
         self.log
             .tiered_producers()

@@ -51,6 +51,7 @@ fn to_follower() -> Vec<ToFollower<'static>> {
             progress: CleaningProgress {
                 floor: Offset(40),
                 cleaned: Offset(60),
+                forgotten_end: Offset(0),
             },
         },
         ToFollower::Close { slot },
@@ -126,6 +127,26 @@ fn every_frame_comes_back_as_it_went() {
         let read = ToLeader::read(&mut Reader::new(content(&bytes)));
         assert_eq!(read, Ok(frame));
     }
+}
+
+#[test]
+fn a_lost_state_of_the_cleaner_has_a_frame_of_its_own() {
+    let progress = CleaningProgress {
+        floor: Offset(1),
+        cleaned: Offset(2),
+        forgotten_end: Offset(3),
+    };
+    let frame = ToFollower::Cleaning {
+        slot: SLOT,
+        progress,
+    };
+    let mut bytes = Vec::new();
+    frame.write(&mut bytes);
+    assert_eq!(content(&bytes)[0], CLEANING_AFTER_LOSS);
+    assert_eq!(
+        ToFollower::read(&mut Reader::new(content(&bytes))),
+        Ok(frame)
+    );
 }
 
 #[test]

@@ -33,7 +33,7 @@ use crate::messages::catalog::{BackupNames, Catalog, Piece};
 use crate::partition::Partition;
 use crate::partition::copier::{Attempt, Copier};
 use crate::partition::placement::routes::PartitionKey;
-use crate::shard::backup_port::backup_config;
+use crate::shard::backup_port::{backup_config, has_served_since_load};
 use crate::shard::slots::renew_slot;
 use crate::shard::{Shard, cleaner};
 use crate::task::log_limit::LogLimit;
@@ -210,8 +210,19 @@ impl<I: Io> Loader<I> {
             }
             return;
         }
-        if let Err(error) = Box::pin(compact_partial_load(shard, &partition)).await {
-            return self.pause_after(error, &partition).await;
+        let leads_next = || {
+            is_elected(
+                shard,
+                (key.topic, key.partition.unsigned_abs()),
+                &partition,
+                epoch,
+            )
+        };
+        if let Err(error) = Box::pin(compact_partial_load(shard, &partition, leads_next)).await {
+            if leads_next() {
+                self.pause_after(error, &partition).await;
+            }
+            return;
         }
         shard
             .tiering
@@ -244,40 +255,56 @@ impl<I: Io> Loader<I> {
 }
 
 /// For a replica whose load was interrupted, and that is elected after another one has finished it.
-async fn compact_partial_load<I: Io>(shard: &Shard<I>, partition: &Partition<I>) -> Result<()> {
+async fn compact_partial_load<I: Io>(
+    shard: &Shard<I>,
+    partition: &Partition<I>,
+    is_elected: impl Fn() -> bool,
+) -> Result<()> {
     let log = partition.log();
-    log.truncation().cut_has_ended().await;
     let Some(end) = log.pending_compaction() else {
         return Ok(());
     };
+    log.truncation().cut_has_ended().await;
     log.flush().await?;
-    // These records are from the backup, so they were committed.
-    (partition.follower()).hear_high_watermark(end.min(log.log_end()));
-    let end = end.min(partition.last_stable_offset());
-    match cleaner::clean_until(shard, partition, end).await {
-        // Only a leader or a follower can repair its log, so waiting would not help.
-        Err(error @ CleanError::Corrupt(_)) => tracing::error!(
-            partition = %partition.identity(), %error,
-            "cannot remove the superseded values of an interrupted load"
-        ),
-        cleaned => cleaned?,
+    ensure!(is_elected(), "another replica was elected");
+    if !has_served_since_load(partition) {
+        // These records are from the backup, so they were committed.
+        (partition.follower()).hear_high_watermark(end.min(log.log_end()));
+        let end = end.min(partition.last_stable_offset());
+        if let Err(error) = cleaner::clean_until(shard, partition, end).await {
+            // Only a leader or a follower can repair its log, so waiting would not help.
+            let is_corrupt = log.truncation().needs_rescan()
+                || matches!(error, CleanError::Corrupt(_) | CleanError::Batch(..));
+            ensure!(is_corrupt, error);
+            tracing::error!(
+                partition = %partition.identity(), %error,
+                "the log is corrupt, so it keeps the superseded values of an interrupted load"
+            );
+        }
     }
+    // A follower needs the marker to discard its log.
+    ensure!(is_elected(), "another replica was elected");
     Ok(log.set_pending_compaction(None).await?)
+}
+
+/// Whether this replica is to lead in this epoch, and does not yet.
+fn is_elected<I: Io>(
+    shard: &Shard<I>,
+    (topic, number): PartitionId,
+    partition: &Partition<I>,
+    epoch: LeaderEpoch,
+) -> bool {
+    let is_leader = shard.with_image(|image| {
+        let topic = image.topics.get(&topic);
+        let record = topic.and_then(|it| it.partitions.get(number as usize));
+        record.is_some_and(|it| it.leader == Some(shard.broker) && it.leader_epoch == epoch)
+    });
+    is_leader && partition.epoch() == epoch && !partition.leads()
 }
 
 impl<I: Io> Load<'_, I> {
     fn is_elected(&self) -> bool {
-        let (topic, number) = self.id;
-        let is_leader = self.shard.with_image(|image| {
-            let record = image
-                .topics
-                .get(&topic)
-                .and_then(|it| it.partitions.get(number as usize));
-            record.is_some_and(|it| {
-                it.leader == Some(self.shard.broker) && it.leader_epoch == self.epoch
-            })
-        });
-        is_leader && self.partition.epoch() == self.epoch && !self.partition.leads()
+        is_elected(self.shard, self.id, self.partition, self.epoch)
     }
 
     async fn run(&self) -> Result<()> {

@@ -7,7 +7,7 @@ use crate::log::cleaner::pass;
 use crate::log::cleaner::plan::{Plan, is_past_max_lag};
 use crate::log::cleaner::status::{CleanerStatus, FuturePass, TombstoneHold};
 use crate::log::cleaner::types::{CleanError, CleanerLimits, CleaningNeed, MapNeed, PassStats};
-use crate::log::format::cleaner_state::{CLEANER_FILE, CleanerState};
+use crate::log::format::cleaner_state::CleanerState;
 use crate::log::handle::Log;
 use crate::log::state::LogState;
 use crate::log::types::{LogError, Offset};
@@ -221,13 +221,13 @@ impl<'a, I: Io> Cleaner<'a, I> {
         // The clock may have gone back since a pass removed some.
         let end = expired_end.max(state.oldest_pass_end());
         let end = self.removable_end(end.min(self.status.highest_floor()));
-        end.max(self.status.removed_before_move.get())
+        end.max(self.status.removed_before_reload.get())
     }
 
-    /// Takes [`Self::removed_tombstones_end`] from before a move between shards. The leader epoch
-    /// stays the same, and the stored state may be found lost.
-    pub fn resume_after_move(&self, removed_end: Offset) {
-        self.status.removed_before_move.set(removed_end);
+    /// Takes [`Self::removed_tombstones_end`] from before a rescan or a move between shards. The
+    /// leader epoch stays the same, and the stored state may be found lost.
+    pub fn resume_after_reload(&self, removed_end: Offset) {
+        self.status.removed_before_reload.set(removed_end);
     }
 
     /// Tombstones below this offset may have been removed before this replica copied their
@@ -239,14 +239,31 @@ impl<'a, I: Io> Cleaner<'a, I> {
         if state.cleaned < state.accepted_floor {
             floor = floor.max(state.accepted_floor);
         }
-        let forgotten_end = state.forgotten_end.min(self.log.log_end());
-        floor.min(self.copied_end()).max(forgotten_end)
+        floor.min(self.copied_end()).max(self.forgotten_end())
+    }
+
+    /// Tombstones below this offset may have been removed by a replica that then lost its state.
+    pub fn forgotten_end(&self) -> Offset {
+        (self.status.state.borrow().forgotten_end).min(self.log.log_end())
+    }
+
+    /// As a follower. After an error it still applies, and is stored before a cleaned batch is.
+    pub async fn follow_forgotten_end(self, end: Offset) -> Result<(), LogError> {
+        if end <= self.status.state.borrow().forgotten_end {
+            return Ok(());
+        }
+        self.status.state.borrow_mut().forgotten_end = end;
+        self.store_cleaner_state(|_| ()).await
     }
 
     /// Whether this replica or, as far as it knows, any other has ever been cleaned.
     pub fn was_cleaned(&self) -> bool {
         let cleaner = self.status;
-        let ends = [cleaner.planned_end(), cleaner.leader_cleaned.get()];
+        let ends = [
+            cleaner.planned_end(),
+            cleaner.leader_cleaned.get(),
+            self.forgotten_end(),
+        ];
         ends.into_iter().any(|end| end > Offset(0)) || self.tombstone_floor() > Offset(0)
     }
 
@@ -271,7 +288,7 @@ impl<'a, I: Io> Cleaner<'a, I> {
         self.status.earlier_floor.set(earlier_floor);
         let mut state = self.status.state.borrow_mut();
         state.floor = state.floor.min(kept);
-        self.status.removed_before_move.take();
+        self.status.removed_before_reload.take();
         self.status.leader_cleaned.take();
         self.status.replicas_cleaned.take();
     }
@@ -319,8 +336,9 @@ impl<'a, I: Io> Cleaner<'a, I> {
         // A restart must not forget what an earlier floor has removed. The next election or
         // reconciliation lowers the floor again.
         changed.floor = changed.floor.max(self.status.earlier_floor.get());
-        let path = state.directory.join(CLEANER_FILE);
-        state.io.replace_file(&path, changed.encode()).await?;
+        let stored = changed.store(&state.io, &state.directory).await;
+        current.borrow_mut().marked_end = changed.marked_end;
+        stored?;
         change(&mut current.borrow_mut());
         Ok(())
     }

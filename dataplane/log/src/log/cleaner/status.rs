@@ -24,8 +24,8 @@ pub(crate) struct CleanerStatus {
     pub(super) first_obsolete_marker: Cell<Option<Offset>>,
     /// The floor before it was last lowered.
     pub(super) earlier_floor: Cell<Offset>,
-    /// How far tombstones may have been removed when the log left its previous shard.
-    pub(super) removed_before_move: Cell<Offset>,
+    /// How far tombstones may have been removed when the stored state was last read again.
+    pub(super) removed_before_reload: Cell<Offset>,
     pub(super) hold: Cell<Option<TombstoneHold>>,
     pub(super) repair: RepairExchange,
     pub(super) future_pass: Cell<Option<FuturePass>>,

@@ -5,9 +5,14 @@
 //!        | copied end i64 | copied epoch i32 | passes: count u32 x { cleaned offset i64, time i64 } | crc32c
 //! ```
 
+use std::io;
+use std::path::Path;
+
 use control_api::ids::LeaderEpoch;
 
+use crate::io::Io;
 use crate::log::format::codec::{CodecError, Decoder, Encoder};
+use crate::log::format::offset_marker::OffsetMarker;
 use crate::log::types::Offset;
 
 /// Its name in the partition's directory.
@@ -35,9 +40,11 @@ pub(crate) struct CleanerState {
     pub(crate) copied_end: Offset,
     /// The epoch of that leader.
     pub(crate) copied_epoch: LeaderEpoch,
-    /// The log end when the stored state was last found lost. Tombstones below it may have been
-    /// removed. It is stored in the name of a marker file.
+    /// The log end when this replica or one of its leaders last found its stored state lost.
+    /// Tombstones below it may have been removed. It is stored in the name of a marker file.
     pub(crate) forgotten_end: Offset,
+    /// The offset in that name, if the file exists.
+    pub(crate) marked_end: Option<Offset>,
     /// How far passes had cleaned, and when. Offsets rise.
     passes: Vec<(Offset, i64)>,
 }
@@ -95,7 +102,18 @@ impl CleanerState {
         self.passes.retain(|(offset, _)| *offset <= end);
     }
 
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    /// The marker comes first, so that an intact file never hides a loss.
+    pub(crate) async fn store<I: Io>(&mut self, io: &I, directory: &Path) -> io::Result<()> {
+        if self.marked_end != Some(self.forgotten_end) {
+            let marker = OffsetMarker::CLEANER;
+            (marker.set(io, directory, self.marked_end, self.forgotten_end)).await?;
+            io.sync_directory(directory).await?;
+            self.marked_end = Some(self.forgotten_end);
+        }
+        (io.replace_file(&directory.join(CLEANER_FILE), self.encode())).await
+    }
+
+    fn encode(&self) -> Vec<u8> {
         let mut encoder = Encoder::new(MAGIC, VERSION, 64 + self.passes.len() * PASS_BYTES);
         encoder.i64(self.cleaned.0);
         encoder.i64(self.planned_end.0);
@@ -150,8 +168,8 @@ mod tests {
             first_tombstone: Some(Offset(33)),
             copied_end: Offset(25),
             copied_epoch: LeaderEpoch(3),
-            forgotten_end: Offset(0),
             passes: vec![(Offset(30), 1_000), (Offset(70), 2_000)],
+            ..CleanerState::default()
         };
         let stored = golden("log-cleaner.1", || state.encode());
         assert_eq!(state.encode(), stored);

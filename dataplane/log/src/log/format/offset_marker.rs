@@ -14,10 +14,8 @@ pub(crate) struct OffsetMarker {
 impl OffsetMarker {
     /// See [`super::start_marker`].
     pub(crate) const START: Self = Self { suffix: ".start" };
-    /// See [`super::cleaner_state::CleanerState::forgotten_end`].
-    pub(crate) const CLEANER_LOST: Self = Self {
-        suffix: ".cleaner-lost",
-    };
+    /// It shows that the cleaner's state was stored, and has the `forgotten_end` of that state.
+    pub(crate) const CLEANER: Self = Self { suffix: ".cleaner" };
     /// See [`crate::log::Log::pending_compaction`].
     pub(crate) const PARTLY_LOADED: Self = Self {
         suffix: ".partly-loaded",

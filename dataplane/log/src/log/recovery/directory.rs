@@ -132,45 +132,40 @@ pub(super) async fn load_cleaner_state<I: Io>(
 ) -> io::Result<CleanerState> {
     let path = directory.join(CLEANER_FILE);
     let mut state = CleanerState::default();
-    let has_file = names.iter().any(|name| name == CLEANER_FILE);
-    // A pass stores the state before it replaces a segment.
-    let mut is_lost = !has_file && cleaned_files_end > Offset(0);
-    if has_file {
+    let marked_end = OffsetMarker::CLEANER.offsets(names).max();
+    // In data of 0.5.0 and earlier, only a cleaned file shows that a state was stored.
+    let mut is_lost = marked_end.is_some() || cleaned_files_end > Offset(0);
+    if names.iter().any(|name| name == CLEANER_FILE) {
         match CleanerState::decode(&io.read_file(&path, CLEANER_FILE_BYTES_MAX).await?) {
-            Ok(stored) => state = stored,
+            Ok(stored) => (state, is_lost) = (stored, false),
             Err(error) => {
                 let error = error.damage_of(&path)?;
                 tracing::warn!(file = %path.display(), %error, "the cleaner's state is corrupt; the whole log will be cleaned again");
                 is_lost = true;
             }
         }
+    } else if is_lost {
+        tracing::warn!(file = %path.display(), "the cleaner's state is missing; the whole log will be cleaned again");
     }
-    if state.planned_end > offsets.end {
+    let is_beyond_log = state.planned_end > offsets.end;
+    if is_beyond_log {
         state.truncate(offsets.end);
         if offsets.is_empty() {
             state = CleanerState::default();
         }
-        // The records that arrive at these offsets must not count as cleaned. A full disk still lets the file be removed.
-        if io.replace_file(&path, state.encode()).await.is_err() {
-            ignore_missing(io.remove_file(&path).await)?;
-            io.sync_directory(directory).await?;
-        }
     }
     state.planned_end = state.planned_end.max(cleaned_files_end);
-    let marker = OffsetMarker::CLEANER_LOST;
-    let marked = marker.offsets(names).max();
-    state.forgotten_end = marked.unwrap_or_default();
+    state.marked_end = marked_end;
+    state.forgotten_end = marked_end.unwrap_or_default();
     if is_lost {
         state.forgotten_end = state.forgotten_end.max(offsets.end);
-        let stored = async {
-            if marked != Some(state.forgotten_end) {
-                (marker.set(io, directory, marked, state.forgotten_end)).await?;
-                io.sync_directory(directory).await?;
-            }
-            // The next start would otherwise raise the marker again.
-            io.replace_file(&path, state.encode()).await
-        };
-        unless_shortage(stored.await)?;
+        // The next start would otherwise raise the marker again.
+        unless_shortage(state.store(io, directory).await)?;
+    }
+    // The records that arrive at these offsets must not count as cleaned. A full disk still lets the file be removed.
+    if is_beyond_log && state.store(io, directory).await.is_err() {
+        ignore_missing(io.remove_file(&path).await)?;
+        io.sync_directory(directory).await?;
     }
     Ok(state)
 }

@@ -153,7 +153,11 @@ impl<I: Io> FollowerRole<'_, I> {
 
     /// Returns false if the log had to be emptied, so that replication must start again.
     pub async fn follow_cleaning(&self, progress: CleaningProgress) -> Result<bool, LogError> {
-        let CleaningProgress { floor, cleaned } = progress;
+        let CleaningProgress {
+            floor,
+            cleaned,
+            forgotten_end,
+        } = progress;
         let partition = self.identity;
         if self.log.cleaner().may_miss_tombstones(floor) {
             tracing::warn!(
@@ -164,6 +168,11 @@ impl<I: Io> FollowerRole<'_, I> {
         }
         if let Err(LogError::Io(error)) = self.log.cleaner().follow_cleaning(floor, cleaned).await {
             tracing::warn!(%partition, %error, "cannot store the tombstone floor; a restart may copy the log again");
+        }
+        if let Err(LogError::Io(error)) =
+            self.log.cleaner().follow_forgotten_end(forgotten_end).await
+        {
+            tracing::warn!(%partition, %error, "cannot store how far the leader may have removed tombstones");
         }
         Ok(true)
     }

@@ -11,6 +11,8 @@ use crate::log::Offset;
 pub struct CleaningProgress {
     pub floor: Offset,
     pub cleaned: Offset,
+    /// See [`crate::log::Cleaner::forgotten_end`].
+    pub forgotten_end: Offset,
 }
 
 #[derive(Default)]

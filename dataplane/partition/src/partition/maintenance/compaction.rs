@@ -53,6 +53,7 @@ impl<I: Io> Compaction<'_, I> {
         self.log.cleaner().was_cleaned().then(|| CleaningProgress {
             floor: self.log.cleaner().tombstone_floor(),
             cleaned: self.log.cleaner().cleaned(),
+            forgotten_end: self.log.cleaner().forgotten_end(),
         })
     }
 

@@ -110,6 +110,6 @@ impl SavedState {
         partition.deletion = self.deletion;
         partition.truncation_guard = self.truncation_guard;
         partition.mobility.stays_until.set(self.stays_until);
-        (partition.log().cleaner()).resume_after_move(self.removed_tombstones_end);
+        (partition.log().cleaner()).resume_after_reload(self.removed_tombstones_end);
     }
 }

@@ -2,6 +2,8 @@
 
 use control_api::ids::BrokerId;
 use control_api::message::ConfigResource;
+use control_api::partitions::Reassignment;
+use controlplane::command::MetaCommand;
 use dataplane::io::Io;
 use millrace_tests::cluster::backup::{restore_copy, set_interval, wait_for_requests};
 use millrace_tests::cluster::by_id::Place;
@@ -157,54 +159,95 @@ fn a_replica_whose_load_was_interrupted_removes_superseded_values_before_it_lead
     }
 }
 
-/// Merges read the tombstone's range again, but not the value's. The run without the marker file
-/// shows that they do.
+/// Broker 1 has the only replica. Merges read the tombstone's range again, but not the value's.
+fn with_expired_tombstone() -> Rig {
+    let mut rig = backed_up(2);
+    move_replica(&mut rig, 1);
+    rig.cluster.pass(15_000);
+    write_key(&mut rig, "erased", Some(ERASED));
+    (0..30).for_each(|key| write_key(&mut rig, &key.to_string(), Some(&[0; 1_000])));
+    wait_for_backup(&rig);
+    write_key(&mut rig, "erased", None);
+    let tombstone = committed::read(&rig.cluster, &rig.place).end - 1;
+    wait_for_backup(&rig);
+    compact_eagerly(&rig);
+    for _ in 0..3 {
+        rig.cluster.pass(2_000);
+        write_key(&mut rig, "other", Some(b"value"));
+    }
+    rig.wait_until("the tombstone is removed", |rig| {
+        let records = committed::read(&rig.cluster, &rig.place).records;
+        !records.contains_key(&tombstone)
+    });
+    // No pass then finds out again how far the log is clean.
+    let lag = [("min.compaction.lag.ms", "86400000")];
+    (rig.cluster).set_configs(ConfigResource::Topic(rig.place.id), &lag);
+    wait_for_backup(&rig);
+    rig
+}
+
+fn move_replica(rig: &mut Rig, broker: i32) {
+    let reassignment = MetaCommand::ReassignPartitions(vec![Reassignment {
+        topic: rig.place.id,
+        partition: 0,
+        replicas: Some(vec![BrokerId(broker)]),
+    }]);
+    rig.cluster.control.borrow_mut().propose(&reassignment);
+    rig.wait_until("the move ends", |rig| {
+        rig.record().replicas == [BrokerId(broker)]
+    });
+    rig.wait_for_isr(&[broker]);
+}
+
+/// Restarts the broker with its cleaner's state corrupt or missing, and then once more.
+fn lose_state(rig: &mut Rig, broker: i32, is_corrupt: bool, has_marker: bool) {
+    rig.stop(broker);
+    let file = rig.segments(broker)[0].with_file_name("cleaner");
+    let simulation = &rig.cluster.simulation;
+    if is_corrupt {
+        assert!(simulation.flip_bit(&host(BrokerId(broker)), &file, 10, 0));
+    } else {
+        assert!(simulation.remove_path(&host(BrokerId(broker)), &file));
+    }
+    rig.start(broker);
+    wait_for_backup(rig);
+    rig.stop(broker);
+    if !has_marker {
+        remove_marker(rig, BrokerId(broker), "cleaner");
+    }
+    rig.start(broker);
+}
+
+fn restores_erased_value(rig: &mut Rig) -> bool {
+    rig.reconnect();
+    for _ in 0..70 {
+        write_key(rig, "other", Some(b"value"));
+        wait_for_backup(rig);
+    }
+    let (restored, _) = restore_copy(&rig.cluster);
+    served(&restored, &rig.place).1.contains(&0)
+}
+
+/// Without its marker file, the replica shows what the file prevents.
 #[test]
 fn a_key_stays_deleted_if_the_cleaner_loses_its_state() {
-    for (is_corrupt, has_marker) in [(true, true), (false, true), (true, false)] {
-        let mut rig = backed_up(1);
-        rig.cluster.pass(15_000);
-        write_key(&mut rig, "erased", Some(ERASED));
-        (0..30).for_each(|key| write_key(&mut rig, &key.to_string(), Some(&[0; 1_000])));
-        wait_for_backup(&rig);
-        write_key(&mut rig, "erased", None);
-        let tombstone = committed::read(&rig.cluster, &rig.place).end - 1;
-        wait_for_backup(&rig);
-        compact_eagerly(&rig);
-        let topic = ConfigResource::Topic(rig.place.id);
-        for _ in 0..3 {
-            rig.cluster.pass(2_000);
-            write_key(&mut rig, "other", Some(b"value"));
+    for (moves, has_marker) in [(false, true), (true, true), (true, false)] {
+        let mut rig = with_expired_tombstone();
+        lose_state(&mut rig, 1, true, has_marker);
+        if moves {
+            move_replica(&mut rig, 2);
         }
-        rig.wait_until("the tombstone is removed", |rig| {
-            let records = committed::read(&rig.cluster, &rig.place).records;
-            !records.contains_key(&tombstone)
-        });
-        (rig.cluster).set_configs(topic, &[("min.compaction.lag.ms", "86400000")]);
-        wait_for_backup(&rig);
-        rig.stop(1);
-        let broker = BrokerId(1);
-        let file = rig.segments(1)[0].with_file_name("cleaner");
-        if is_corrupt {
-            assert!(rig.cluster.simulation.flip_bit(&host(broker), &file, 10, 0));
-        } else {
-            assert!(rig.cluster.simulation.remove_path(&host(broker), &file));
-        }
-        // The second start finds an intact file.
-        rig.start(1);
-        wait_for_backup(&rig);
-        rig.stop(1);
-        if !has_marker {
-            remove_marker(&rig, broker, "cleaner-lost");
-        }
-        rig.start(1);
-        rig.reconnect();
-        for _ in 0..70 {
-            write_key(&mut rig, "other", Some(b"value"));
-            wait_for_backup(&rig);
-        }
-        let (restored, _) = restore_copy(&rig.cluster);
-        assert_eq!(served(&restored, &rig.place).1.contains(&0), !has_marker);
+        assert_eq!(restores_erased_value(&mut rig), !has_marker, "{moves}");
+    }
+}
+
+#[test]
+fn a_key_stays_deleted_if_a_replica_that_has_never_cleaned_loses_that_state() {
+    for has_marker in [true, false] {
+        let mut rig = with_expired_tombstone();
+        move_replica(&mut rig, 2);
+        lose_state(&mut rig, 2, false, has_marker);
+        assert_eq!(restores_erased_value(&mut rig), !has_marker);
     }
 }
 
