@@ -239,7 +239,9 @@ impl<'a> Decoder<'a> {
                 );
                 let is_named = needs_name(branch, branches, self.names)
                     || self.is_not_finite(branch)
-                        && branches.iter().any(|it| shape(it) == Shape::Text)
+                        && branches
+                            .iter()
+                            .any(|it| shape(follow(it, self.names)) == Shape::Text)
                     || (self.sole_key(branch)).is_some_and(|key| {
                         (branches.iter()).any(|it| is_name_of(follow(it, self.names), key))
                     });
@@ -487,6 +489,8 @@ impl<'a> Encoder<'a> {
         // Those that keep a value exactly come first.
         let rank = |index: &usize| match encoded(branch(*index)) {
             Encoded::Primitive("int" | "long") if value.is_f64() => 3,
+            Encoded::Primitive("float") if value.is_string() => 4,
+            Encoded::Primitive("double") if value.is_string() => 3,
             Encoded::Primitive("int" | "long" | "string") => 0,
             Encoded::Primitive("double") => 1,
             _ => 2,

@@ -82,9 +82,10 @@ impl Json {
 }
 
 /// The digits that parsing may round away.
-fn long_numbers(text: &str) -> BTreeSet<&str> {
-    let numbers = text.split(|it: char| !it.is_ascii_digit());
-    let significant = numbers.map(|it| it.trim_matches('0'));
+fn long_numbers(text: &str) -> BTreeSet<String> {
+    let numbers = text.split(|it: char| !it.is_ascii_digit() && it != '.');
+    let long = numbers.filter(|it| it.len() > f64::DIGITS as usize);
+    let significant = long.map(|it| it.replace('.', "").trim_matches('0').to_owned());
     BTreeSet::from_iter(significant.filter(|it| it.len() > f64::DIGITS as usize))
 }
 

@@ -277,6 +277,7 @@ fn what_is_printed_is_written_as_the_same_bytes() {
     for (kind, text, payload) in [
         (SchemaType::Avro, events.as_str(), &b"\x02"[..]),
         (SchemaType::Avro, r#"["string", "double"]"#, &not_a_number),
+        (SchemaType::Avro, r#"["double", "bytes"]"#, b"\x02\x06NaN"),
         (SchemaType::Protobuf, renamed, b"\0\x0a\x01a\x12\x01b"),
         (
             SchemaType::Protobuf,
@@ -316,7 +317,7 @@ fn schemas_that_differ_in_a_string_or_a_last_digit_are_different() {
                message M {{ optional string s = 1 [default = "{default}"]; extensions 5; }}"#
         )
     };
-    let bounds = ["99999999999999999999", "100000000000000000001"];
+    let bounds = ["99999999999.99999998", "99999999999.99999999"];
     for (kind, texts) in [
         (
             SchemaType::Protobuf,

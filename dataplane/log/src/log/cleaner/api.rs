@@ -288,6 +288,7 @@ impl<'a, I: Io> Cleaner<'a, I> {
         self.status.earlier_floor.set(earlier_floor);
         let mut state = self.status.state.borrow_mut();
         state.floor = state.floor.min(kept);
+        state.forgotten_end = state.forgotten_end.min(self.log.log_end());
         self.status.removed_before_reload.take();
         self.status.leader_cleaned.take();
         self.status.replicas_cleaned.take();

@@ -102,15 +102,23 @@ impl CleanerState {
         self.passes.retain(|(offset, _)| *offset <= end);
     }
 
-    /// The marker comes first, so that an intact file never hides a loss.
+    /// An intact file must never hide a loss, and a first marker must not suggest one.
     pub(crate) async fn store<I: Io>(&mut self, io: &I, directory: &Path) -> io::Result<()> {
+        if self.forgotten_end > Offset(0) {
+            self.store_marker(io, directory).await?;
+        }
+        (io.replace_file(&directory.join(CLEANER_FILE), self.encode())).await?;
+        self.store_marker(io, directory).await
+    }
+
+    pub(crate) async fn store_marker<I: Io>(&mut self, io: &I, directory: &Path) -> io::Result<()> {
         if self.marked_end != Some(self.forgotten_end) {
             let marker = OffsetMarker::CLEANER;
             (marker.set(io, directory, self.marked_end, self.forgotten_end)).await?;
             io.sync_directory(directory).await?;
             self.marked_end = Some(self.forgotten_end);
         }
-        (io.replace_file(&directory.join(CLEANER_FILE), self.encode())).await
+        Ok(())
     }
 
     fn encode(&self) -> Vec<u8> {

@@ -135,7 +135,8 @@ pub(super) async fn load_cleaner_state<I: Io>(
     let marked_end = OffsetMarker::CLEANER.offsets(names).max();
     // In data of 0.5.0 and earlier, only a cleaned file shows that a state was stored.
     let mut is_lost = marked_end.is_some() || cleaned_files_end > Offset(0);
-    if names.iter().any(|name| name == CLEANER_FILE) {
+    let has_file = names.iter().any(|name| name == CLEANER_FILE);
+    if has_file {
         match CleanerState::decode(&io.read_file(&path, CLEANER_FILE_BYTES_MAX).await?) {
             Ok(stored) => (state, is_lost) = (stored, false),
             Err(error) => {
@@ -161,6 +162,8 @@ pub(super) async fn load_cleaner_state<I: Io>(
         state.forgotten_end = state.forgotten_end.max(offsets.end);
         // The next start would otherwise raise the marker again.
         unless_shortage(state.store(io, directory).await)?;
+    } else if has_file {
+        unless_shortage(state.store_marker(io, directory).await)?;
     }
     // The records that arrive at these offsets must not count as cleaned. A full disk still lets the file be removed.
     if is_beyond_log && state.store(io, directory).await.is_err() {
