@@ -1,6 +1,6 @@
 //! What one controller is told at its start.
 
-use crate::member::NODE_MAX;
+use crate::raft::member::NODE_MAX;
 use control_api::secured::Credentials;
 use process_support::parse;
 use std::collections::BTreeMap;

@@ -1,19 +1,19 @@
-//! What all tasks of a controller share, and nothing that runs: that is above it ([`crate::running`]).
+//! What all tasks of a controller share, and nothing that runs: that is above it ([`crate::process::running`]).
 
+use crate::backup::restore_upload::Upload;
+use crate::brokers::lags::LogEnds;
+use crate::brokers::relay::Relay;
+use crate::brokers::sessions::Sessions;
 use crate::clock::wall_clock_ms;
 use crate::config::NodeConfig;
 use crate::group::Group;
 use crate::handlers::{HandlerConfig, HandlerState, PageLimits};
-use crate::identity::Identity;
-use crate::lags::LogEnds;
 use crate::limits::{CLOCK_GRACE, IMAGES_IN_FLIGHT_MAX, SCANS_MAX};
 use crate::meta::MetaState;
 use crate::metrics::Metrics;
 use crate::offsets::OffsetsState;
+use crate::raft::identity::Identity;
 use crate::raft::reserve::Reserve;
-use crate::relay::Relay;
-use crate::restore_upload::Upload;
-use crate::sessions::Sessions;
 use control_api::client::ControlClient;
 use control_api::clock::{ClockReading, ClusterClock};
 use control_api::handshake::Role;

@@ -5,17 +5,17 @@ use crate::clock::wall_clock_ms;
 use crate::command::{Expiry, MetaCommand, OffsetsCommand, RegisteredBroker};
 use crate::group::Group;
 use crate::handlers::Handlers;
-use crate::levels;
 use crate::limits::{
     CLOCK_GRACE, ELECTIONS_PER_COMMAND, LOG_ENTRIES_MAX, MEMORY_BYTES_PER_LOG_ENTRY,
 };
-use crate::member::node_of;
 use crate::meta::led_by_another;
 use crate::node::Node;
 use crate::offsets::OffsetsState;
 use crate::quorum::change;
+use crate::quorum::levels;
 use crate::raft::log::FILE_BYTES as LOG_FILE_BYTES;
 use crate::raft::machine::Machine;
+use crate::raft::member::node_of;
 use crate::raft::{LogId, Raft, group_name};
 use control_api::calls::{MetadataIndex, ReportClock};
 use control_api::clock::SKEW_MS_MAX;

@@ -10,6 +10,7 @@
 //! groups      the consumer groups that this broker coordinates
 //! share       delivery for share groups
 //! mirror      copies of another cluster's topics
+//! backup      copies of all logs and of the metadata in the object store, and loads from them
 //! tiering     uploads to the object store, and deletes from it
 //! replica     streams of batches between brokers
 //! shard       what the tasks of a thread share, and what threads ask each other
@@ -20,6 +21,7 @@
 //! Each module imports only those below it. All but the broker and the control link is written against the [`io::Io`] trait, so that
 //! the simulator can run it.
 
+mod backup;
 pub mod broker;
 pub mod control;
 mod coordination;

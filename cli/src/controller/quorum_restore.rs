@@ -33,7 +33,7 @@ impl RunningControllers {
 
 pub(super) async fn backup(args: BackupArgs) -> Result<ExitCode> {
     let done = match &args.data {
-        Some(data) => controlplane::backup::backup(data, &args.to).await?,
+        Some(data) => controlplane::backup::directory::backup(data, &args.to).await?,
         None => operator::back_up_quorum(&args.running.client()?, &args.to).await?,
     };
     let object = json!({ "to": args.to.to_string_lossy(), "report": done });
@@ -45,10 +45,10 @@ pub(super) async fn restore(args: RestoreArgs, confirmation: Confirmation) -> Re
     let done = if let Some(data) = &args.data {
         let effect = format!("replaces the metadata in {}", data.display());
         confirmation.ask(&"this host", &effect)?;
-        controlplane::restore::restore(data, &args.metadata, offsets_from).await?
+        controlplane::backup::restore::restore(data, &args.metadata, offsets_from).await?
     } else {
         let client = args.running.client()?;
-        let read = controlplane::restore::read_states(&args.metadata, offsets_from);
+        let read = controlplane::backup::restore::read_states(&args.metadata, offsets_from);
         let (states, summary) = read.await?;
         if offsets_from.is_none() {
             output::warn(

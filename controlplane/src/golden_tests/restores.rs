@@ -2,7 +2,7 @@
 
 use super::files::golden;
 use super::values::{TOPIC, meta_state};
-use crate::backup_file::QuorumStates;
+use crate::backup::backup_file::QuorumStates;
 use crate::command::{MetaCommand, OffsetsCommand};
 use crate::meta::MetaState;
 use crate::offsets::export;

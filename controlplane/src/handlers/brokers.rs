@@ -1,8 +1,8 @@
 //! Registration, heartbeats with their round trips, and producer ids.
 
 use super::{Backend, Handlers, RaftGroup};
+use crate::brokers::sessions::Sessions;
 use crate::command::MetaCommand;
-use crate::sessions::Sessions;
 use control_api::calls::{
     AdmitBroker, AllocateProducerIds, DescribeRoundTrips, Handler, Heartbeat, HeartbeatResponse,
     Outcome, RegisterBroker, Registration, UnregisterBroker,

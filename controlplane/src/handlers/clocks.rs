@@ -1,7 +1,7 @@
 //! The clocks of the servers, which only the leader of `meta` compares.
 
 use super::{Backend, Handlers, RaftGroup};
-use crate::clock_tracker::ClockTracker;
+use crate::brokers::clock_tracker::ClockTracker;
 use control_api::calls::{DescribeClocks, Handler, Outcome, ReportClock};
 use control_api::clock::{ClockBounds, ClockStatus, Server};
 use control_api::message::ControlError;

@@ -1,7 +1,7 @@
 //! The metrics that show how old a group's unread records are, and whether it makes progress.
 
 use super::group_lag::TopicLag;
-use crate::lags::KnownEnds;
+use crate::brokers::lags::KnownEnds;
 use crate::offsets::view::GroupView;
 use process_support::scrapers::Family;
 use std::cmp::Reverse;

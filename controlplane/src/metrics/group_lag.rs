@@ -1,6 +1,6 @@
 //! Computes the lag of one consumer group or share group.
 
-use crate::lags::{KnownEnds, lag_of};
+use crate::brokers::lags::{KnownEnds, lag_of};
 use crate::offsets::view::GroupView;
 use control_api::image::{MetadataImage, TopicRecord};
 use control_api::share::PartitionId;

@@ -6,7 +6,7 @@
 use super::budget::{Budget, Omitted, weight};
 use super::group_ages::{AgeSeries, ScrapeTime};
 use super::group_lag::{self, TopicLag};
-use crate::lags::KnownEnds;
+use crate::brokers::lags::KnownEnds;
 use crate::offsets::view::GroupView;
 use crate::rules::Rules;
 use control_api::image::MetadataImage;
@@ -247,8 +247,8 @@ impl Series {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::brokers::lags::LogEnds;
     use crate::command::OffsetsCommand;
-    use crate::lags::LogEnds;
     use crate::offsets::OffsetsState;
     use crate::offsets::export::import;
     use control_api::groups::{

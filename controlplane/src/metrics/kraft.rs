@@ -1,8 +1,8 @@
 //! The `meta` Raft group and the traffic between controllers, under the names of Kafka's KRaft metrics.
 
 use crate::group::Group;
-use crate::member::node_of;
 use crate::meta::MetaState;
+use crate::raft::member::node_of;
 use crate::raft::network::{KIND_ANSWER, KIND_INTRODUCE, KIND_SNAPSHOT, KIND_TRANSFER};
 use control_api::frame::traffic::{RECEIVED, SENT};
 use openraft::ServerState;

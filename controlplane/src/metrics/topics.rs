@@ -3,7 +3,7 @@
 //! Only the controller that exports consumer lag exports these, so that one scrape target has both.
 
 use super::budget::{Omitted, weight};
-use crate::lags::KnownEnds;
+use crate::brokers::lags::KnownEnds;
 use control_api::image::{MetadataImage, PartitionRecord};
 use process_support::scrapers::{Family, OffsetSource, escape_label, partition_metrics};
 

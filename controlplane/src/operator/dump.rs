@@ -4,9 +4,9 @@
 
 use super::answers::Form;
 use crate::command::{MetaCommand, OffsetsCommand};
-use crate::member::node_of;
 use crate::meta::MetaState;
 use crate::offsets::OffsetsState;
+use crate::raft::member::node_of;
 use crate::raft::{Record, read_records, read_snapshot, read_state};
 use anyhow::{Context, bail};
 use control_api::codec::{self, Format};

@@ -2,8 +2,8 @@
 
 use super::answers::{Form, print};
 use super::table::Table;
-use crate::member::disk_text;
 use crate::raft::group_name;
+use crate::raft::member::disk_text;
 use anyhow::{anyhow, bail};
 use control_api::calls::{Call, ChangeQuorum, DescribeQuorum, InitQuorum, QuorumProgress, Status};
 use control_api::client::{ClientError, ControlClient};

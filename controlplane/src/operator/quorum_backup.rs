@@ -3,7 +3,7 @@
 use super::health::some;
 use super::quorum::repeat_until_done;
 use super::waiting::{metadata, read_state};
-use crate::backup_file::{self, QuorumStates};
+use crate::backup::backup_file::{self, QuorumStates};
 use anyhow::{Context, ensure};
 use config_tables::backup::BackupConfig;
 use control_api::calls::RestoreQuorum;

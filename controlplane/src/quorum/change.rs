@@ -7,10 +7,10 @@
 use super::{members, plan, take};
 use crate::config::is_address;
 use crate::group::Group;
-use crate::levels;
-use crate::member::{NODE_MAX, disk_of, disk_text, node_of};
 use crate::node::Node;
+use crate::quorum::levels;
 use crate::raft::machine::Machine;
+use crate::raft::member::{NODE_MAX, disk_of, disk_text, node_of};
 use crate::raft::network::introduce;
 use crate::rules::Rules;
 use control_api::calls::QuorumProgress;

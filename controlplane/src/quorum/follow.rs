@@ -3,9 +3,9 @@
 
 use super::change;
 use crate::group::Group;
-use crate::member::{disk_of, disk_text, node_of};
 use crate::node::Node;
 use crate::raft::machine::Machine;
+use crate::raft::member::{disk_of, disk_text, node_of};
 use crate::raft::{TypeConfig, group_name};
 use control_api::calls::{ChangeQuorum, DescribeQuorum};
 use control_api::message::{QuorumChange, QuorumMember, QuorumStatus};

@@ -6,8 +6,8 @@
 //! after a broker with data has contacted it, because those controllers need a restore.
 
 use crate::config::Formation;
-use crate::member::node_of;
 use crate::node::Node;
+use crate::raft::member::node_of;
 use crate::raft::network::introduce;
 use control_api::calls::QuorumProgress;
 use control_api::frame::{META_GROUP, OFFSETS_GROUP};

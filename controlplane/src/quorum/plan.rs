@@ -2,7 +2,7 @@
 //! of small clusters.
 
 use crate::config::MEMBERS_MAX;
-use crate::member::{disk_of, disk_text, node_of};
+use crate::raft::member::{disk_of, disk_text, node_of};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A follower that is so close behind catches up while its vote is being committed.

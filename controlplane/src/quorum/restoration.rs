@@ -4,13 +4,13 @@
 //! peers. It then wins the election, and Raft sends the snapshot to the others.
 
 use super::formation;
-use crate::backup_file::QuorumStates;
+use crate::backup::backup_file::QuorumStates;
+use crate::backup::restore_upload::{interrupted, refusal};
 use crate::config::Formation;
 use crate::group::Group;
 use crate::node::Node;
 use crate::raft::machine::{Machine, first_snapshot};
 use crate::raft::wire::WireVote;
-use crate::restore_upload::{interrupted, refusal};
 use control_api::calls::QuorumProgress;
 use control_api::frame::META_GROUP;
 use control_api::ids::Position;

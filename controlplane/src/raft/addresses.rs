@@ -3,7 +3,7 @@
 //! openraft keeps the address with which it began to speak to a member, but a member may move meanwhile. Which member answers is
 //! proved at each handshake, so to try an address that is somebody else's by now costs nothing but time.
 
-use crate::member::node_of;
+use crate::raft::member::node_of;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -45,7 +45,7 @@ impl Addresses {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::member::member;
+    use crate::raft::member::member;
 
     #[test]
     fn a_member_is_looked_for_where_it_is_then_where_it_was_said_to_be() {

@@ -6,8 +6,8 @@
 
 use super::addresses::Addresses;
 use super::network::{CONNECT_TIME_MAX, KIND_ANSWER, KIND_INTRODUCE, ProvenConnection};
-use crate::identity::Identity;
 use crate::limits::{PEER_FRAME_BYTES_MAX, PEER_TIME_MAX};
+use crate::raft::identity::Identity;
 use control_api::codec::Format;
 use control_api::frame::{self, ControlFrameReader, Frame, FrameError};
 use control_api::handshake::HandshakeError;

@@ -16,7 +16,7 @@ use super::types::{
 };
 use super::wire::{WireLogId, WireVote};
 use crate::compat::{NO_OP, Replay, format};
-use crate::member::{NODE_MAX, disk_text, member};
+use crate::raft::member::{NODE_MAX, disk_text, member};
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use control_api::compat::unversioned::decode;

@@ -1,6 +1,6 @@
 //! The calling side of Raft between controllers: framed TCP, pipelined appends.
 //!
-//! openraft owns one [`Peer`] per group and member. [`crate::peer`] answers. Appends and
+//! openraft owns one [`Peer`] per group and member. [`crate::quorum::peer`] answers. Appends and
 //! snapshots have connections of their own; all other calls share [`super::connections`].
 
 use super::acknowledged::Acknowledged;
@@ -10,11 +10,11 @@ use super::wire::{
     Sender, WireAppend, WireAppended, WireIntroduction, WireLogId, WireSnapshotStart, WireTransfer,
     WireVote, WireVoteAnswer, WireVoteRequest,
 };
-use crate::identity::Identity;
 use crate::limits::{
     PEER_FRAME_BYTES_MAX, PEER_TIME_MAX, SLOW_WRITE_TIME_MAX, SNAPSHOT_BYTES_MAX,
     SNAPSHOT_PART_BYTES, WRITE_TIME_MAX,
 };
+use crate::raft::identity::Identity;
 use bytes::Bytes;
 use control_api::codec::Format;
 use control_api::frame::{self, ControlFrameReader, Frame, FrameError, KIND_PEER_FIRST};

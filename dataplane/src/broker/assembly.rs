@@ -3,6 +3,7 @@
 //! The process and the simulator build the same broker here. They differ in where the parts run: [`super::run`] gives each a thread, the
 //! simulator runs all of them on one.
 
+use crate::backup;
 use crate::control::{LinkMetrics, LinkParts};
 use crate::io::{BLOCK_BYTES, Io};
 use crate::limits::{Budgets, TAIL_BUFFER_BYTES};
@@ -20,11 +21,10 @@ use crate::replica::throttle::Throttles;
 use crate::security::Security;
 use crate::server::{Server, ServerParts, write_caching};
 use crate::settings::ShardSettings;
-use crate::shard::mesh::{Receiver, Sender, inbox};
-use crate::shard::message::{ControlMessage, Message};
-use crate::shard::placement::Placement;
+use crate::shard::calls::mesh::{Receiver, Sender, inbox};
+use crate::shard::calls::message::{ControlMessage, Message};
+use crate::shard::load::placement::Placement;
 use crate::shard::{Shard, ShardParts};
-use crate::tiering::backup;
 use control_api::clock::ClusterClock;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;

@@ -24,8 +24,8 @@ use crate::log::remote::snapshot::{
     StoredClaim, StoredImage, claim_name, claims_directory, decode_page, parse_sequence,
 };
 use crate::log::remote::store::corrupt;
-use crate::messages::catalog::{BackupNames, Catalog};
-use crate::messages::history::{self, Found, Point, Surroundings};
+use crate::messages::backup::catalog::{BackupNames, Catalog};
+use crate::messages::backup::history::{self, Found, Point, Surroundings};
 
 const REQUESTS_IN_FLIGHT: usize = 32;
 /// A running cluster makes a claim within two intervals and this.

@@ -12,7 +12,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use crate::io::objects::{Cause, ObjectStore, StoreError};
 use crate::log::Offset;
 use crate::log::remote::format::{Directory, Entry, Kind, Manifest};
-use crate::messages::catalog::{BackupNames, Catalog, Piece};
+use crate::messages::backup::catalog::{BackupNames, Catalog, Piece};
 
 const PARTITIONS_IN_FLIGHT: usize = 32;
 /// For the partitions, and for the objects of each, if it reads them. Each is held in memory.

@@ -3,7 +3,7 @@
 use super::door::Failure;
 use crate::io::Instant;
 use crate::partition::placement::routes::{PartitionKey, ShardId};
-use crate::shard::message::Reached;
+use crate::shard::calls::message::Reached;
 use control_api::ids::{BrokerEpoch, Position, RegisteredBroker, TopicId};
 use control_api::image::MetadataImage;
 use control_api::message::{BrokerHeartbeat, MetadataUpdate};

@@ -4,7 +4,7 @@
 //! is doubted: a snapshot is wanted in its place.
 
 use crate::io::Instant;
-use crate::shard::message::Changed;
+use crate::shard::calls::message::Changed;
 use control_api::ids::{Position, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage};
 use std::collections::BTreeSet;

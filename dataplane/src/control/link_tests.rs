@@ -4,8 +4,8 @@ use super::super::tokio_door::{Controllers, TokioDoor};
 use super::*;
 use crate::io::ring::RingIo;
 use crate::partition::placement::routes::ShardId;
-use crate::shard::mesh::inbox;
-use crate::shard::question::{ControlAnswer, OpenCalls};
+use crate::shard::calls::mesh::inbox;
+use crate::shard::calls::question::{ControlAnswer, OpenCalls};
 use crate::task::calls::CallId;
 use control_api::frame::{self, ControlFrameReader, KIND_REQUEST, KIND_RESPONSE, KIND_UPDATE};
 use control_api::handshake::{self, Party};
@@ -260,7 +260,7 @@ fn heartbeats_do_not_wait_for_the_disk() {
     );
     let (to_link, _from_link) = start_link(controller.start(), data.clone());
     let (applied, served) = (7, 7);
-    let reached = crate::shard::message::Reached { applied, served };
+    let reached = crate::shard::calls::message::Reached { applied, served };
     assert!(
         to_link
             .try_send(ControlMessage::Reached(ShardId(0), reached))

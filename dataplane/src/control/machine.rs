@@ -21,7 +21,7 @@ use super::rollback::{GuardedImage, WATCH_PAUSE_MS};
 use super::watchdog::Watchdog;
 use crate::io::Instant;
 use crate::limits::SHARD_SILENT_MS_MAX;
-use crate::shard::message::{Changed, Metadata, Reached};
+use crate::shard::calls::message::{Changed, Metadata, Reached};
 use control_api::ids::{BrokerEpoch, BrokerId, Incarnation, RegisteredBroker};
 use control_api::image::MetadataImage;
 use control_api::level::Level;

@@ -17,7 +17,7 @@
 use super::image_copy::ImageCopy;
 use super::regression::{Checked, check_event, check_nothing_missing, check_snapshot};
 use crate::io::Instant;
-use crate::shard::message::Changed;
+use crate::shard::calls::message::Changed;
 use control_api::ids::{BrokerEpoch, Position, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage};
 use control_api::message::MetadataUpdate;

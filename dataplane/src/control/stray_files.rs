@@ -1,6 +1,6 @@
-//! Lists and deletes the partitions that `shard/strays.rs` has moved to `stray/`. These calls block, so no shard makes them.
+//! Lists and deletes the partitions that `shard/storage/strays.rs` has moved to `stray/`. These calls block, so no shard makes them.
 
-use crate::shard::strays::{STRAY, topic_of};
+use crate::shard::storage::strays::{STRAY, topic_of};
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

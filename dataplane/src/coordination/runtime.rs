@@ -10,8 +10,8 @@
 use super::ownership::home_of_shard;
 use crate::io::{Instant, Io};
 use crate::partition::placement::routes::ShardId;
-use crate::shard::message::Metadata;
-use crate::shard::peers::Peers;
+use crate::shard::calls::message::Metadata;
+use crate::shard::calls::peers::Peers;
 use crate::task::event::Event;
 use crate::task::select;
 use control_api::calls::ClaimCoordinators;

@@ -9,7 +9,7 @@ use super::fair_queue::FairQueue;
 use super::request_size::RequestSize;
 use crate::io::{Instant, Io};
 use crate::messages::group::Commit;
-use crate::shard::peers::Peers;
+use crate::shard::calls::peers::Peers;
 use control_api::calls::ChangeGroups;
 use control_api::groups::{GroupAction, GroupChange, PartitionOffset};
 use control_api::message::ControlError;

@@ -3,7 +3,7 @@
 use super::coordinator::Coordinator;
 use crate::coordination::runtime::StateMachine;
 use crate::io::Io;
-use crate::shard::peers::Peers;
+use crate::shard::calls::peers::Peers;
 use crate::task::pace::Pace;
 use control_api::calls::LoadGroupPage;
 use control_api::groups::parts::PageStart;

@@ -29,9 +29,9 @@ use crate::messages::group::{
 use crate::messages::roster::RosterAnswer;
 use crate::metrics::ShardMetrics;
 use crate::partition::placement::routes::ShardId;
-use crate::shard::metadata_view::MetadataView;
-use crate::shard::peers::Peers;
-use crate::shard::reconcile::configs_of_broker;
+use crate::shard::calls::peers::Peers;
+use crate::shard::metadata::reconcile::configs_of_broker;
+use crate::shard::metadata::view::MetadataView;
 use crate::task::calls::CallId;
 use crate::task::event::Event;
 use crate::task::log_limit::LogLimit;

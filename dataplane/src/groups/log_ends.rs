@@ -3,8 +3,9 @@
 use crate::io::Io;
 use crate::log::Offset;
 use crate::partition::placement::routes::PartitionKey;
-use crate::shard::slots::is_withheld;
-use crate::shard::{Shard, log_sizes};
+use crate::shard::Shard;
+use crate::shard::metadata::slots::is_withheld;
+use crate::shard::storage::log_sizes;
 use control_api::calls::ReportLogEnds;
 use control_api::groups::LogEnd;
 use std::rc::Rc;

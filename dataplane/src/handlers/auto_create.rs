@@ -4,7 +4,7 @@ use super::audit;
 use super::{admin, mutation_quota, new_topics};
 use crate::io::Io;
 use crate::security::quota::MutationQuota;
-use crate::shard::reconcile::configs_of_broker;
+use crate::shard::metadata::reconcile::configs_of_broker;
 use crate::shard::services::Services;
 use crate::task::lasting::lasting;
 use crate::task::pace::Pace;

@@ -9,7 +9,7 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
-use crate::shard::question::Question;
+use crate::shard::calls::question::Question;
 use crate::task::pace::Pace;
 use config_tables::topic_config::Origin;
 use control_api::audit::Change;

@@ -9,7 +9,7 @@ use crate::request::access::Access;
 use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond;
-use crate::shard::reconcile::configs_of_broker;
+use crate::shard::metadata::reconcile::configs_of_broker;
 use crate::shard::services::Services;
 use crate::task::pace::Pace;
 use config_tables::topic_config::{DELETE_TOPIC_ENABLE, broker_value};

@@ -8,7 +8,7 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
-use crate::shard::question::Question;
+use crate::shard::calls::question::Question;
 use crate::task::pace::Pace;
 use futures::{StreamExt, stream};
 use std::collections::{HashMap, HashSet};

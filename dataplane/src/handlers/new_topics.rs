@@ -1,6 +1,6 @@
 //! What CreateTopics and the automatic creation of topics share: the defaults for partition count and replication factor.
 
-use crate::shard::reconcile::configs_of_broker;
+use crate::shard::metadata::reconcile::configs_of_broker;
 use config_tables::topic_config::broker_value;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;

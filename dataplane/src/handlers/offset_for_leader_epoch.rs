@@ -9,7 +9,7 @@ use crate::request::context::{RequestContext, Versions};
 use crate::request::errors::RequestError;
 use crate::request::respond::respond_in_turns;
 use crate::shard::Shard;
-use crate::shard::question::Question;
+use crate::shard::calls::question::Question;
 use crate::task::pace::Pace;
 use control_api::security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use wire::messages::offset_for_leader_epoch::{

@@ -2,9 +2,7 @@
 
 pub mod backup;
 pub mod broker;
-pub(crate) mod catalog;
 mod compat;
-pub(crate) mod history;
 pub mod transaction;
 
 pub use dataplane_groups::messages::{consumer_group, group, roster};

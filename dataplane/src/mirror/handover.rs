@@ -8,9 +8,9 @@ use crate::log::Offset;
 use crate::partition::Partition;
 use crate::partition::placement::routes::PartitionKey;
 use crate::shard::Shard;
-use crate::shard::internal_client::key_of;
-use crate::shard::rewinds::pending_rewind;
-use crate::shard::slots::renew_slot;
+use crate::shard::calls::internal_client::key_of;
+use crate::shard::metadata::slots::renew_slot;
+use crate::shard::recovery::rewinds::pending_rewind;
 use control_api::ids::LeaderEpoch;
 use control_api::mirror::{
     EmptiedPartition, LastEpoch, MirrorChange, MirrorImage, MirrorState, MirroredTopic,

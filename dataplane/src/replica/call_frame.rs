@@ -13,7 +13,7 @@ use super::protocol::ProtocolError;
 use super::receiver::StreamError;
 use crate::connection::frame::FrameReader;
 use crate::io::Io;
-use crate::shard::broker_calls::APPEND_BYTES_MAX;
+use crate::shard::calls::broker_calls::APPEND_BYTES_MAX;
 use crate::task::pace::Pace;
 
 const NUMBER_BYTES: usize = size_of::<u64>();
@@ -84,8 +84,8 @@ mod tests {
     use crate::log::Offset;
     use crate::messages::broker::{BrokerRequest, BrokerResponse};
     use crate::replica::protocol::{Slot, ToFollower};
-    use crate::shard::broker_calls::BODY_BYTES_MAX;
-    use crate::shard::transaction_router::MARKERS_PER_CALL_MAX;
+    use crate::shard::calls::broker_calls::BODY_BYTES_MAX;
+    use crate::shard::calls::transaction_router::MARKERS_PER_CALL_MAX;
     use control_api::ids::{BrokerEpoch, BrokerId, RegisteredBroker, TopicId};
     use control_api::level::Level;
     use control_api::transactions::calls::*;

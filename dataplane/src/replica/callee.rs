@@ -17,8 +17,9 @@ use super::receiver::StreamError;
 use crate::io::{Gather, Io};
 use crate::messages::broker::{BrokerRequest, BrokerResponse};
 use crate::partition::admission::checks::Author;
-use crate::shard::broker_calls::{CLASSES, CallError, Class};
-use crate::shard::{Shard, internal_client};
+use crate::shard::Shard;
+use crate::shard::calls::broker_calls::{CLASSES, CallError, Class};
+use crate::shard::calls::internal_client;
 use crate::task::event::Event;
 use crate::task::select;
 
@@ -156,7 +157,9 @@ async fn handle<I: Io>(shard: &Shard<I>, request: BrokerRequest) -> BrokerRespon
             topic,
             name,
             is_prefix,
-        } => match crate::shard::schema_ids::list_here(shard, topic, &name, is_prefix).await {
+        } => match crate::shard::schemas::schema_ids::list_here(shard, topic, &name, is_prefix)
+            .await
+        {
             Ok(schemas) => {
                 let mut ids = Vec::from_iter(schemas.iter().map(|it| it.0));
                 ids.sort_unstable();
@@ -168,7 +171,9 @@ async fn handle<I: Io>(shard: &Shard<I>, request: BrokerRequest) -> BrokerRespon
             topic,
             name,
             is_prefix,
-        } => match crate::shard::schema_ids::list_here(shard, topic, &name, is_prefix).await {
+        } => match crate::shard::schemas::schema_ids::list_here(shard, topic, &name, is_prefix)
+            .await
+        {
             Ok(schemas) => BrokerResponse::Schemas(schemas),
             Err(error) => BrokerResponse::Failed(error.code()),
         },

@@ -18,7 +18,7 @@ use crate::io::{Gather, Io};
 use crate::limits::SEND_BYTES_MAX;
 use crate::messages::broker::BrokerResponse;
 use crate::shard::Shard;
-use crate::shard::broker_calls::CallQueue;
+use crate::shard::calls::broker_calls::CallQueue;
 use crate::task::select;
 
 struct Caller<I: Io> {

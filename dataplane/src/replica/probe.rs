@@ -16,7 +16,7 @@ use futures::stream::FuturesUnordered;
 
 use crate::io::{Instant, Io};
 use crate::messages::broker::{BrokerRequest, ProbeResponse};
-use crate::shard::broker_calls::{Class, PendingCall};
+use crate::shard::calls::broker_calls::{Class, PendingCall};
 use crate::shard::services::Services;
 use crate::task::select;
 

@@ -35,7 +35,7 @@ use crate::partition::leader::watermark::{Follower, Watermark};
 use crate::partition::maintenance::worklist::Task;
 use crate::partition::placement::routes::{PartitionKey, ShardId};
 use crate::shard::Shard;
-use crate::shard::reconcile::configs_of_broker;
+use crate::shard::metadata::reconcile::configs_of_broker;
 use crate::task::event::Event;
 use crate::task::select;
 

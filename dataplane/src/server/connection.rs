@@ -26,7 +26,7 @@ use crate::server::login_queue::LoginPermit;
 use crate::server::pending::{PendingRequest, Started};
 use crate::server::{dispatch, login, migration, revocation, throttle};
 use crate::shard::Shard;
-use crate::shard::message::{ClientHandoff, Message};
+use crate::shard::calls::message::{ClientHandoff, Message};
 use crate::task::boxed::boxed;
 use crate::task::pace;
 use rustix::io::Errno;

@@ -32,13 +32,15 @@ use crate::replica::failures::FailureHistory;
 use crate::replica::inbound::Inbound;
 use crate::replica::throttle::Throttles;
 use crate::replica::{caller, probe, streams};
-use crate::shard::final_logs::FinalLogs;
-use crate::shard::mesh::Receiver;
-use crate::shard::message::{ControlMessage, Message};
-use crate::shard::{
-    Shard, ShardParts, active_shards, balancing, health, load_report, moves, reconcile, report,
-    serve, slots, unflushed, watermarks,
-};
+use crate::shard::calls::mesh::Receiver;
+use crate::shard::calls::message::{ControlMessage, Message};
+use crate::shard::calls::serve;
+use crate::shard::load::{active_shards, balancing, load_report, moves};
+use crate::shard::metadata::{reconcile, report, slots};
+use crate::shard::recovery::final_logs::FinalLogs;
+use crate::shard::recovery::{health, watermarks};
+use crate::shard::storage::unflushed;
+use crate::shard::{Shard, ShardParts};
 use crate::share::Shares;
 use crate::tiering;
 use crate::transactions::{Coordinator as TransactionCoordinator, CoordinatorParts, resolver};
@@ -100,7 +102,7 @@ impl<I: Io> Server<I> {
         shard.io.spawn(report::run(shard.clone()));
         shard.io.spawn(health::run(
             shard.clone(),
-            crate::shard::retention::start_review,
+            crate::shard::deletion::expiry::start_review,
         ));
         shard.io.spawn(unflushed::run(shard.clone()));
         let leading = shard.clone();
@@ -116,13 +118,15 @@ impl<I: Io> Server<I> {
         shard.io.spawn(moves::run(shard.clone()));
         shard.io.spawn(balancing::run(shard.clone()));
         shard.io.spawn(active_shards::run(shard.clone()));
-        shard.io.spawn(tiering::run(shard.clone()));
+        shard
+            .io
+            .spawn(tiering::run(shard.clone(), crate::backup::start_snapshots));
         // All mostly wait for new metadata, so one wake-up serves them.
         let copies = futures::future::join5(
             offsets_topic::run(shard.clone()),
             crate::mirror::run(shard.clone()),
-            crate::shard::missed_markers::run(shard.clone()),
-            crate::shard::succession::run(shard.clone()),
+            crate::shard::deletion::missed_markers::run(shard.clone()),
+            crate::shard::deletion::succession::run(shard.clone()),
             crate::groups::rejoins::run(shard.services.clone(), coordinator.clone(), {
                 let shard = shard.clone();
                 move |index| shard.have_all_reached(index)

@@ -26,7 +26,7 @@ pub(super) fn serve<I: Io>(
 #[cfg(test)]
 mod tests {
     use crate::coordination::ownership;
-    use crate::shard::transaction_router;
+    use crate::shard::calls::transaction_router;
 
     #[test]
     fn an_admit_goes_to_the_shard_that_handlers_ask() {

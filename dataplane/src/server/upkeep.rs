@@ -7,8 +7,10 @@ use crate::partition::partitions::IndexTrimmer;
 use crate::partition::{Partition, PartitionIdentity};
 use crate::server::clients::Clients;
 use crate::server::retention_checks::RetentionChecks;
-use crate::shard::cleaner::Cleaner;
-use crate::shard::{Shard, balancing, standing};
+use crate::shard::Shard;
+use crate::shard::load::balancing;
+use crate::shard::recovery::gauges;
+use crate::shard::storage::cleaner::Cleaner;
 use control_api::failures::FailureKind;
 use dataplane_base::io::pressure;
 use futures::future::join;
@@ -36,7 +38,7 @@ pub(super) async fn run<I: Io>(clients: Rc<Clients<I>>) {
         shard.io.sleep_until(shard.io.now().after_ms(TICK_MS)).await;
         let generations = Some((shard.routing_generation(), shard.hindered.generation()));
         if std::mem::replace(&mut replicas_counted_at, generations) != generations {
-            standing::publish(shard);
+            gauges::publish(shard);
         }
         if shard.log_shared.refuses_appends() {
             shard.list_all(Task::Metrics);

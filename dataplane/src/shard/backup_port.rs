@@ -1,4 +1,4 @@
-//! What a shard's other tasks share with its backup tasks (`tiering/backup`).
+//! What a shard's other tasks share with its backup tasks (`backup/`).
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,75 +3,36 @@
 //! A shard is one thread, one ring and the partitions that it owns; nothing of it is shared with other threads but through the mesh and the
 //! placement table. What runs on it is above: `server` takes its messages and serves its clients.
 
-pub mod active_shards;
 pub(crate) mod backup_port;
-pub(crate) mod balancing;
-pub(crate) mod batches;
-pub(crate) mod broker_calls;
-pub(crate) mod cleaner;
-mod closed_files;
-pub(crate) mod final_logs;
-pub(crate) mod health;
-mod health_state;
-mod held;
-pub(crate) mod internal_client;
-mod lifecycle;
-pub(crate) mod load_report;
-pub mod log_sizes;
-mod log_starts;
-pub mod mesh;
-pub mod message;
-pub(crate) mod metadata_view;
-pub(crate) mod missed_markers;
-mod move_state;
-mod moved_away;
-pub mod moves;
-pub(crate) mod new_epochs;
-mod opening_turns;
+pub mod calls;
+pub(crate) mod deletion;
+pub mod load;
+pub mod metadata;
 pub(crate) mod owner_reports;
 mod partition_tasks;
-pub mod peers;
-pub mod placement;
-pub(crate) mod purge;
-mod purge_progress;
-pub mod question;
-pub mod ready;
-pub mod reconcile;
-pub mod report;
-pub(crate) mod retained_replicas;
-pub(crate) mod retention;
-pub(crate) mod rewinds;
-mod schema_cache;
-pub(crate) mod schema_ids;
-mod schema_index;
-pub mod serve;
+pub(crate) mod recovery;
+pub(crate) mod schemas;
 pub(crate) mod services;
-pub(crate) mod slots;
-pub(crate) mod standing;
-pub mod strays;
-pub(crate) mod succession;
+pub mod storage;
 pub(crate) mod task_state;
-pub(crate) mod transaction_router;
-pub mod unflushed;
-pub(crate) mod watermarks;
 
 use self::backup_port::BackupPort;
-use self::broker_calls::BrokerCalls;
-use self::health_state::{Health, Watermarks};
-use self::held::Held;
-use self::mesh::Sender;
-use self::message::{ControlMessage, Message};
-use self::metadata_view::MetadataView;
-use self::new_epochs::NewEpochs;
-use self::opening_turns::OpeningTurns;
+use self::calls::broker_calls::BrokerCalls;
+use self::calls::mesh::Sender;
+use self::calls::message::{ControlMessage, Message};
+use self::calls::peers::Peers;
+use self::calls::transaction_router::TransactionRouter;
+use self::load::placement::Placement;
+use self::metadata::ready::Readiness;
+use self::metadata::report::Openings;
+use self::metadata::view::MetadataView;
 use self::partition_tasks::PartitionTasks;
-use self::peers::Peers;
-use self::placement::Placement;
-use self::ready::Readiness;
-use self::report::Openings;
+use self::recovery::health_state::{Health, Watermarks};
+use self::recovery::new_epochs::NewEpochs;
 use self::services::Services;
+use self::storage::held::Held;
+use self::storage::opening_turns::OpeningTurns;
 use self::task_state::{ReplicationState, TieringContext};
-use self::transaction_router::TransactionRouter;
 use crate::connection::frame_memory::FrameMemory;
 use crate::io::Io;
 use crate::limits::Budgets;
@@ -173,7 +134,7 @@ pub struct Shard<I: Io> {
     pub(crate) tiering: Rc<TieringContext<I>>,
     pub(crate) rewinds: PartitionTasks,
     missed_markers: PartitionTasks,
-    /// The leaders that `slots::may_serve` has refused.
+    /// The leaders that `self::metadata::slots::may_serve` has refused.
     withheld: RefCell<BTreeSet<PartitionKey>>,
     missed_marker_log: LogLimit,
 }
@@ -182,7 +143,7 @@ pub struct Shard<I: Io> {
 #[derive(Default)]
 struct Reviews {
     is_retention_running: Cell<bool>,
-    purges: purge_progress::PurgeReview,
+    purges: self::deletion::purge_progress::PurgeReview,
 }
 
 impl<I: Io> Deref for Shard<I> {

@@ -5,8 +5,8 @@
 
 use crate::connection::peer::Peer;
 use crate::io::{Instant, Io};
-use crate::shard::batches::Batches;
-use crate::shard::peers::Peers;
+use crate::shard::calls::batches::Batches;
+use crate::shard::calls::peers::Peers;
 use crate::shard::services::Services;
 use crate::task::event::Event;
 use crate::task::select;

@@ -1,7 +1,7 @@
 //! A share group's configs, resolved once for each version of the metadata.
 
 use crate::io::Io;
-use crate::shard::reconcile::configs_of_broker;
+use crate::shard::metadata::reconcile::configs_of_broker;
 use crate::shard::services::Services;
 use config_tables::share_config::ShareConfig;
 use std::cell::RefCell;

@@ -15,7 +15,7 @@ use crate::shard::task_state::TieringContext;
 const SNAPSHOTS_KEPT_MIN: u64 = 3;
 const SNAPSHOTS_KEPT_MAX: u64 = 60;
 
-pub(super) struct Cleanup<I: Io> {
+pub(crate) struct Cleanup<I: Io> {
     context: Rc<TieringContext<I>>,
     ownership: Rc<Ownership<I>>,
     is_running: Cell<bool>,
@@ -25,16 +25,16 @@ pub(super) struct Cleanup<I: Io> {
 
 /// The sequence numbers that decide which snapshots stay.
 #[derive(Clone, Copy)]
-pub(super) struct Kept {
-    pub(super) newest: u64,
+pub(crate) struct Kept {
+    pub(crate) newest: u64,
     /// That of the backup's last cut, whose committed offsets a paused backup restores.
-    pub(super) cut: u64,
+    pub(crate) cut: u64,
     /// That of the oldest point. The snapshots from there to the cut are the backup's history.
-    pub(super) history_start: Option<u64>,
+    pub(crate) history_start: Option<u64>,
 }
 
 impl<I: Io> Cleanup<I> {
-    pub(super) fn new(context: Rc<TieringContext<I>>, ownership: Rc<Ownership<I>>) -> Rc<Self> {
+    pub(crate) fn new(context: Rc<TieringContext<I>>, ownership: Rc<Ownership<I>>) -> Rc<Self> {
         Rc::new(Cleanup {
             context,
             ownership,
@@ -44,7 +44,7 @@ impl<I: Io> Cleanup<I> {
     }
 
     /// Runs it beside the rounds of a backup, unless the last one still runs.
-    pub(super) fn start(self: &Rc<Self>, kept: Kept, interval_ms: u64) {
+    pub(crate) fn start(self: &Rc<Self>, kept: Kept, interval_ms: u64) {
         if self.is_running.replace(true) {
             return;
         }
@@ -56,7 +56,7 @@ impl<I: Io> Cleanup<I> {
         });
     }
 
-    pub(super) async fn run(&self, kept: Kept, interval_ms: u64) -> Result<()> {
+    pub(crate) async fn run(&self, kept: Kept, interval_ms: u64) -> Result<()> {
         match self.ownership.check().await? {
             StoreState::Owned(newest) if newest.claim.sequence >= kept.newest => {}
             _ => bail!("this broker's metadata is behind"),
@@ -70,7 +70,7 @@ impl<I: Io> Cleanup<I> {
     }
 
     /// Keeps the newest `count` claims and snapshots, those of the cut, and the history.
-    pub(super) async fn keep_only(&self, kept: Kept, count: u64) -> Result<(), StoreError> {
+    pub(crate) async fn keep_only(&self, kept: Kept, count: u64) -> Result<(), StoreError> {
         let cluster = self.context.with_image(|image| image.cluster_id.clone());
         let first = (kept.newest + 1).saturating_sub(count);
         let is_old = |sequence| sequence < first && sequence != kept.cut;

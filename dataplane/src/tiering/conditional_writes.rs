@@ -16,7 +16,7 @@ const TEXT: &str = "ignores conditional writes (If-None-Match), so a copy of thi
                     delete its objects";
 
 /// Ends once the store has passed the test. Call it only for a store that this cluster owns.
-pub(super) async fn watch<I: Io>(context: Rc<TieringContext<I>>) {
+pub(crate) async fn watch<I: Io>(context: Rc<TieringContext<I>>) {
     let pause = || context.io.sleep_until(context.io.now().after_ms(REPORT_MS));
     while !context.stopping.get() {
         match overwrites(&context).await {

@@ -40,7 +40,7 @@ struct Dead {
 }
 
 impl<I: Io> Garbage<I> {
-    pub(super) fn new(context: Rc<TieringContext<I>>, ownership: Rc<Ownership<I>>) -> Rc<Self> {
+    pub(crate) fn new(context: Rc<TieringContext<I>>, ownership: Rc<Ownership<I>>) -> Rc<Self> {
         Rc::new(Garbage {
             context,
             ownership,
@@ -50,7 +50,7 @@ impl<I: Io> Garbage<I> {
     }
 
     /// The shard's current metadata must show that these objects are dead.
-    pub(super) fn add(&self, names: Vec<String>) {
+    pub(crate) fn add(&self, names: Vec<String>) {
         let (context, mut queue) = (&self.context, self.queue.borrow_mut());
         let due = (context.io.now()).after_ms(context.settings.tiered_delete_delay);
         let (index, registration) = (context.image().index, context.metadata.registration());
@@ -65,23 +65,23 @@ impl<I: Io> Garbage<I> {
     }
 
     /// Of the objects that a remote tier's new manifest does not refer to. The backup's history may.
-    pub(super) fn add_unless_in_history(&self, names: Vec<String>) {
+    pub(crate) fn add_unless_in_history(&self, names: Vec<String>) {
         if !self.context.with_image(has_history) {
             self.add(names);
         }
     }
 
     /// An empty queue takes a part of any number of names.
-    pub(super) fn has_room(&self, count: usize) -> bool {
+    pub(crate) fn has_room(&self, count: usize) -> bool {
         let queue = self.queue.borrow();
         queue.is_empty() || queue.len() + count <= NAMES_MAX
     }
 
-    pub(super) fn take_dropped(&self) -> bool {
+    pub(crate) fn take_dropped(&self) -> bool {
         self.has_dropped.take()
     }
 
-    pub(super) async fn run(self: Rc<Self>) {
+    pub(crate) async fn run(self: Rc<Self>) {
         let (context, io) = (&self.context, &self.context.io);
         while !context.stopping.get() {
             let due = self.take_due().await;

@@ -277,7 +277,7 @@ impl<'a, I: Io> Job<'a, I> {
 }
 
 /// Whether no other broker can repair the partition's log.
-pub(super) fn is_sole_replica<I: Io>(context: &TieringContext<I>, key: PartitionKey) -> bool {
+pub(crate) fn is_sole_replica<I: Io>(context: &TieringContext<I>, key: PartitionKey) -> bool {
     context.with_image(|image| {
         let topic = image.topics.get(&key.topic);
         let record = topic.and_then(|it| it.partitions.get(key.partition as usize));

@@ -22,7 +22,7 @@ const NO_OWNER: &str =
     "the store has no object `owner`, so it is not the one that this cluster has used";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StoreState {
+pub(crate) enum StoreState {
     /// With the newest claim.
     Owned(StoredClaim),
     /// This cluster may store its current claim.
@@ -31,27 +31,27 @@ pub(super) enum StoreState {
     Unknown,
 }
 
-pub(super) struct Ownership<I: Io> {
+pub(crate) struct Ownership<I: Io> {
     context: Rc<TieringContext<I>>,
     /// The last claim that was found to be this cluster's. It saves a request.
     verified: Cell<Option<StoredClaim>>,
 }
 
 impl<I: Io> Ownership<I> {
-    pub(super) fn new(context: Rc<TieringContext<I>>) -> Rc<Self> {
+    pub(crate) fn new(context: Rc<TieringContext<I>>) -> Rc<Self> {
         let verified = Cell::default();
         Rc::new(Ownership { context, verified })
     }
 
     /// It fails for the store of another cluster, and for an empty one in the place of the right one, such as an unmounted directory.
-    pub(super) async fn check(&self) -> Result<StoreState, StoreError> {
+    pub(crate) async fn check(&self) -> Result<StoreState, StoreError> {
         let state = self.read_state().await?;
         self.context.partitions.remote.store.note_success("check");
         Ok(state)
     }
 
     /// Runs until the shard stops. A shard may have no other request that would show a repair.
-    pub(super) async fn check_after_failures(self: Rc<Self>) {
+    pub(crate) async fn check_after_failures(self: Rc<Self>) {
         let io = &self.context.io;
         while !self.context.stopping.get() {
             io.sleep_until(io.now().after_ms(REVIEW_MS)).await;
@@ -63,7 +63,7 @@ impl<I: Io> Ownership<I> {
     }
 
     /// Whether the backup may upload. Unlike tiering, it does so before the first claim.
-    pub(super) async fn allows_backup(&self) -> Result<bool, StoreError> {
+    pub(crate) async fn allows_backup(&self) -> Result<bool, StoreError> {
         let store = &self.context.partitions.remote.store;
         Ok(match self.check().await? {
             StoreState::Owned(_) => true,
@@ -77,7 +77,7 @@ impl<I: Io> Ownership<I> {
     }
 
     /// Makes a store without the object `owner` this cluster's.
-    pub(super) async fn ensure_owner(&self, cluster: &str) -> Result<(), StoreError> {
+    pub(crate) async fn ensure_owner(&self, cluster: &str) -> Result<(), StoreError> {
         let store = &self.context.partitions.remote.store;
         let owner = match store.find(OWNER.to_owned(), decode_owner).await? {
             Some(owner) => owner,
@@ -133,7 +133,7 @@ impl<I: Io> Ownership<I> {
     }
 
     /// Reads a claim back after its creation. Returns whether it is this one.
-    pub(super) async fn confirm(&self, created: StoredClaim) -> Result<bool, StoreError> {
+    pub(crate) async fn confirm(&self, created: StoredClaim) -> Result<bool, StoreError> {
         let store = &self.context.partitions.remote.store;
         let cluster = self.context.with_image(|it| it.cluster_id.clone());
         let name = claim_name(&cluster, created.claim.sequence);

@@ -28,16 +28,16 @@ const REVIEW_MS: u64 = 1_000;
 const ROUTINE_DELAYS: u64 = 30;
 
 /// What the listing of a partition's directory has shown.
-pub(super) struct Found {
-    pub(super) dead: Vec<String>,
+pub(crate) struct Found {
+    pub(crate) dead: Vec<String>,
     /// How many of the live objects it lacks.
-    pub(super) missing: usize,
+    pub(crate) missing: usize,
     /// How many objects were written for a manifest that is not committed.
     later: usize,
 }
 
 /// The objects that a manifest leads to, and itself.
-pub(super) async fn live_objects<I: Io>(
+pub(crate) async fn live_objects<I: Io>(
     tier: &RemoteTier<I>,
     directory: &Directory,
     remote: &RemoteLog,
@@ -54,7 +54,7 @@ pub(super) async fn live_objects<I: Io>(
     Ok(live)
 }
 
-pub(super) async fn find_dead_objects<I: Io>(
+pub(crate) async fn find_dead_objects<I: Io>(
     tier: &RemoteTier<I>,
     directory: &Directory,
     remote: &RemoteLog,
@@ -84,7 +84,7 @@ pub(super) async fn find_dead_objects<I: Io>(
 }
 
 /// Those of deleted topics too, each with the number of its partition.
-pub(super) fn remote_tiers(image: &MetadataImage) -> impl Iterator<Item = (u32, RemoteLog)> {
+pub(crate) fn remote_tiers(image: &MetadataImage) -> impl Iterator<Item = (u32, RemoteLog)> {
     let states = image.replica_states.iter();
     let current = states.map(|((_, partition), state)| (*partition, state.remote));
     let deleted = image.deleted_topics.all_tiered().map(|(_, it)| it);
@@ -92,7 +92,7 @@ pub(super) fn remote_tiers(image: &MetadataImage) -> impl Iterator<Item = (u32, 
     (current.chain(restorable)).filter_map(|(partition, remote)| Some((partition, remote?)))
 }
 
-pub(super) struct Sweeper<I: Io> {
+pub(crate) struct Sweeper<I: Io> {
     shard: Rc<Shard<I>>,
     garbage: Rc<Garbage<I>>,
     /// When to sweep each partition.
@@ -100,7 +100,7 @@ pub(super) struct Sweeper<I: Io> {
 }
 
 impl<I: Io> Sweeper<I> {
-    pub(super) fn new(shard: Rc<Shard<I>>, garbage: Rc<Garbage<I>>) -> Rc<Self> {
+    pub(crate) fn new(shard: Rc<Shard<I>>, garbage: Rc<Garbage<I>>) -> Rc<Self> {
         Rc::new(Sweeper {
             shard,
             garbage,
@@ -109,7 +109,7 @@ impl<I: Io> Sweeper<I> {
     }
 
     /// Sweeps the partition after the delete delay, so that late requests have arrived.
-    pub(super) fn schedule(&self, key: PartitionKey) {
+    pub(crate) fn schedule(&self, key: PartitionKey) {
         self.scheduled
             .borrow_mut()
             .insert(key, self.after_delays(1));
@@ -124,7 +124,7 @@ impl<I: Io> Sweeper<I> {
     }
 
     /// The store logs and counts failures, and a sweep that failed is repeated.
-    pub(super) async fn run(self: Rc<Self>) {
+    pub(crate) async fn run(self: Rc<Self>) {
         let (shard, io) = (&self.shard, &self.shard.io);
         let mut next_cluster_sweep = io.now();
         while !shard.stopping.get() {
@@ -196,7 +196,7 @@ impl<I: Io> Sweeper<I> {
 }
 
 /// Deletes the directories that [`dead_directories`] finds.
-pub(super) async fn sweep_directories<I: Io>(
+pub(crate) async fn sweep_directories<I: Io>(
     context: &TieringContext<I>,
     garbage: &Garbage<I>,
     oldest: &MetadataImage,
@@ -214,7 +214,7 @@ pub(super) async fn sweep_directories<I: Io>(
 
 /// The directories that neither `oldest` nor the current metadata has, and whose generation both
 /// have passed, except those of a topic that `is_kept`.
-pub(super) async fn dead_directories<I: Io>(
+pub(crate) async fn dead_directories<I: Io>(
     context: &TieringContext<I>,
     oldest: &MetadataImage,
     is_kept: impl Fn(TopicId) -> bool,
@@ -246,7 +246,7 @@ pub(super) async fn dead_directories<I: Io>(
 }
 
 /// Returns its objects, and removes an empty one. Some stores would otherwise list it for ever.
-pub(super) async fn list_dead_directory<I: Io>(
+pub(crate) async fn list_dead_directory<I: Io>(
     tier: &RemoteTier<I>,
     directory: &Directory,
 ) -> Result<Vec<String>, StoreError> {

@@ -1,8 +1,8 @@
 //! A shard's supply of producer ids. The controllers allocate blocks of ids, so most producers get theirs without a round trip.
 
 use crate::io::Io;
-use crate::shard::metadata_view::MetadataView;
-use crate::shard::peers::Peers;
+use crate::shard::calls::peers::Peers;
+use crate::shard::metadata::view::MetadataView;
 use crate::task::event::Event;
 use control_api::calls::{AllocateProducerIds, ProducerIdBlock};
 use control_api::ids::BrokerId;

@@ -21,9 +21,10 @@ use dataplane::metrics::Metrics;
 use dataplane::security::authorizer::{Authorizer, AuthorizerSettings};
 use dataplane::security::{Listener, Security};
 use dataplane::settings::ShardSettings;
-use dataplane::shard::mesh::Sender;
-use dataplane::shard::message::{ControlMessage, Message};
-use dataplane::shard::{Shard, unflushed};
+use dataplane::shard::Shard;
+use dataplane::shard::calls::mesh::Sender;
+use dataplane::shard::calls::message::{ControlMessage, Message};
+use dataplane::shard::storage::unflushed;
 
 use super::control::ControlPlane;
 use super::door::{SimDoor, load_image, open_disk};

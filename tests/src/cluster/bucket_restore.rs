@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use control_api::image::MetadataImage;
 use control_api::secret::Secret;
-use controlplane::restore::snapshot::Restored;
+use controlplane::backup::restore::snapshot::Restored;
 use dataplane::broker::restore::Snapshot;
 use dataplane::io::Io;
 use wire::ErrorCode;

@@ -14,13 +14,13 @@ use control_api::ids::{BrokerId, Incarnation, Position, TopicId};
 use control_api::image::{MetadataEvent, MetadataImage};
 use control_api::level::Level;
 use control_api::message::{ControlError, MetadataUpdate, Request, Response};
-use controlplane::backup_file::QuorumStates;
+use controlplane::backup::backup_file::QuorumStates;
+use controlplane::backup::restore::snapshot::Restored;
+use controlplane::brokers::history::{History, Next};
 use controlplane::command::{MetaCommand, OffsetsCommand, RegisteredBroker};
 use controlplane::handlers::{HandlerConfig, HandlerState, PageLimits};
-use controlplane::history::{History, Next};
 use controlplane::meta::MetaState;
 use controlplane::offsets::OffsetsState;
-use controlplane::restore::snapshot::Restored;
 use dataplane::io::Instant;
 use dataplane::task::event::Event;
 

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
+use controlplane::backup::restore::restored_states;
 use controlplane::command::MetaCommand;
 use controlplane::offsets::OffsetsState;
-use controlplane::restore::restored_states;
 use dataplane::control::decode_image;
 use dataplane::io::Io;
 

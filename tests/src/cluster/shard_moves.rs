@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use dataplane::io::Io;
 use dataplane::partition::placement::routes::{PartitionKey, ShardId};
-use dataplane::shard::{active_shards, moves};
+use dataplane::shard::load::{active_shards, moves};
 
 use super::Cluster;
 use super::broker::RunningShard;

@@ -11,8 +11,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test's helpers fail with the test")]
 
-use controlplane::member::{member, node_of};
 use controlplane::quorum::plan::{self, Members, Plan, Step};
+use controlplane::raft::member::{member, node_of};
 use millrace_tests::sweep::for_each_seed;
 use std::collections::hash_map::DefaultHasher;
 use std::collections::{BTreeMap, BTreeSet, HashSet};

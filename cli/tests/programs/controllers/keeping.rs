@@ -9,7 +9,7 @@ use control_api::message::{ControlError, Request, Response};
 use control_api::secret::Secret;
 use controlplane::config::{NodeConfig, Times};
 use controlplane::operator::init_quorum;
-use controlplane::running::RunningNode;
+use controlplane::process::running::RunningNode;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::sleep;

@@ -9,7 +9,7 @@ use control_api::groups::GroupSummaries;
 use wire::ErrorCode;
 
 use crate::io::Io;
-use crate::shard::peers::Peers;
+use crate::shard::calls::peers::Peers;
 
 const LOOKUPS_PER_CALL_MAX: usize = 256;
 const NAME_BYTES_PER_CALL_MAX: usize = 128 * 1024;

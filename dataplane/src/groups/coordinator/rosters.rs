@@ -7,7 +7,7 @@ use crate::groups::roster::{Configs, Effect, RosterGroup};
 use crate::io::{Instant, Io};
 use crate::messages::group::{GroupAnswer, Ticket};
 use crate::messages::roster::{Heartbeat, JOINING, RosterAnswer, RosterDescriptions};
-use crate::shard::reconcile::configs_of_broker;
+use crate::shard::metadata::reconcile::configs_of_broker;
 use control_api::calls::SummarizeGroups;
 use control_api::groups::roster::RosterKind;
 use control_api::groups::{GroupAction, GroupSummaries};

@@ -16,7 +16,7 @@ use crate::partition::reading::fetch::{self, PartitionRead, ReadLimit, ReadOutco
 use crate::partition::reading::fetch_watch::Watch;
 use crate::request::access::Access;
 use crate::shard::Shard;
-use crate::shard::question::Question;
+use crate::shard::calls::question::Question;
 use crate::task::pace::Pace;
 
 /// The outcome of a read, and its slot.

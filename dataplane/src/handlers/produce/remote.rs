@@ -6,7 +6,7 @@ use crate::io::{Instant, Io};
 use crate::partition::leader::append::ProduceOutcome;
 use crate::partition::leader::cross_shard_appends::{ForeignBatch, ForeignRequest};
 use crate::partition::placement::routes::ShardId;
-use crate::shard::peers::Peers;
+use crate::shard::calls::peers::Peers;
 use crate::task::calls::Call;
 use std::mem;
 use std::rc::Rc;

@@ -7,7 +7,8 @@ use crate::messages::share::{
 };
 use crate::partition::placement::routes::{PartitionKey, ShardId};
 use crate::request::access::Access;
-use crate::shard::{Shard, internal_client};
+use crate::shard::Shard;
+use crate::shard::calls::internal_client;
 use crate::task::calls::Call;
 use control_api::security::acl::{Operation, ResourceType};
 use std::collections::BTreeMap;

@@ -23,7 +23,7 @@ use super::selection::Selection;
 use super::source::Source;
 use crate::coordination::ownership::{check_coordinator, home_of};
 use crate::io::{Instant, Io};
-use crate::shard::internal_client;
+use crate::shard::calls::internal_client;
 use anyhow::{Context, Result};
 use control_api::calls::ReportMirror;
 use control_api::mirror::{MirrorChange, MirrorReport, MirrorState, StopReason};

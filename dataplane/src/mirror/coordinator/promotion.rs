@@ -6,7 +6,7 @@ use super::verification;
 use crate::io::Io;
 use crate::mirror::selection::Selection;
 use crate::mirror::source::Source;
-use crate::shard::internal_client;
+use crate::shard::calls::internal_client;
 use anyhow::Result;
 use control_api::ids::TopicId;
 use control_api::mirror::{Drain, MirrorChange, MirrorState};

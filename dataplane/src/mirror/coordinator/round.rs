@@ -2,7 +2,7 @@
 
 use crate::io::Io;
 use crate::mirror::source::Source;
-use crate::shard::internal_client;
+use crate::shard::calls::internal_client;
 use anyhow::Result;
 use control_api::handover::{CONFIG_KEY, Handover};
 use control_api::ids::TopicId;

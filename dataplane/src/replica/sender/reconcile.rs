@@ -6,7 +6,7 @@ use crate::log::{EpochStart, Offset};
 use crate::metrics::health::ReplicaEvent;
 use crate::replica::divergence::{self, History};
 use crate::replica::protocol::{Refusal, ToFollower};
-use crate::shard::new_epochs::is_verified_by_election;
+use crate::shard::recovery::new_epochs::is_verified_by_election;
 
 impl<I: Io> Sender<I> {
     /// Tells the follower where to truncate, unless the partition is to be handed to it.

@@ -2,7 +2,7 @@
 
 use super::Coordinator;
 use crate::io::Io;
-use crate::shard::batches::Batches;
+use crate::shard::calls::batches::Batches;
 use crate::transactions::slot::Slot;
 use control_api::calls::{MetadataIndex, RecordMarkers};
 use control_api::ids::BrokerId;

@@ -10,7 +10,7 @@ use control_api::message::Response;
 use controlplane::command::{MetaCommand, RegisteredBroker};
 use controlplane::meta::MetaState;
 use dataplane::partition::placement::routes::PartitionKey;
-use dataplane::shard::moves;
+use dataplane::shard::load::moves;
 
 use crate::cluster::Processes;
 

@@ -8,7 +8,7 @@ use dataplane::io::Io;
 use dataplane::limits::TAIL_BUFFER_BYTES;
 use dataplane::partition::placement::routes::{ShardId, shard_of};
 use dataplane::partition::reading::response_memory::ReadPermit;
-use dataplane::shard::message::Message;
+use dataplane::shard::calls::message::Message;
 use millrace_tests::cluster::control::ControlPlane;
 use millrace_tests::sim::{FileFault, SimIo, Simulation};
 use wire::messages::AnyRequest;

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use dataplane::io::Io;
-use dataplane::shard::strays::topic_directory;
+use dataplane::shard::storage::strays::topic_directory;
 use millrace_tests::cluster::control::SESSION_MS;
 use millrace_tests::sim::{CrashKind, FaultPlan, SimIo};
 use millrace_tests::sweep::for_each_seed;

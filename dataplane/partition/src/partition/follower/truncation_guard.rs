@@ -1,7 +1,7 @@
 //! Keeps a follower from truncating committed records.
 //!
 //! A follower removes committed records only if the controllers have recorded an unclean election after those records were written.
-//! That is rare, so the follower asks when it has to (`shard/health.rs`), once in each leader epoch.
+//! That is rare, so the follower asks when it has to (`shard/recovery/health/mod.rs`), once in each leader epoch.
 
 use std::cell::Cell;
 use std::rc::Rc;

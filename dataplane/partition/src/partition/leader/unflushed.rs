@@ -1,7 +1,7 @@
 //! Which topics may have acknowledged records that a power loss would take.
 //!
 //! A topic's records are acknowledged before their flush only while a marker file says so
-//! (`shard/unflushed.rs` in the broker). Until that file is durable, they wait for the flush.
+//! (`shard/storage/unflushed.rs` in the broker). Until that file is durable, they wait for the flush.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -40,7 +40,7 @@ pub struct LeaderDeletion {
     pub before: Offset,
 }
 
-/// The deletions of a shard that the controllers have yet to store. `shard/log_starts.rs` sends them.
+/// The deletions of a shard that the controllers have yet to store. `shard/recovery/log_starts.rs` sends them.
 #[derive(Default)]
 pub struct UncommittedDeletions {
     newest: RefCell<BTreeMap<PartitionKey, LeaderDeletion>>,

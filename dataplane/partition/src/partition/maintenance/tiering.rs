@@ -5,7 +5,7 @@
 //!      |---- objects ------|-----------------|
 //!                          |---------- local log -----------|
 //! ```
-//! `dataplane/src/tiering.rs` does the uploads and commits.
+//! `dataplane/src/tiering/mod.rs` does the uploads and commits.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

@@ -1,6 +1,6 @@
 //! Where each partition is: the one place that decides routing.
 //!
-//! Each shard keeps its own table, built from the metadata image. `shard/placement.rs` says which shard holds a partition.
+//! Each shard keeps its own table, built from the metadata image. `shard/load/placement.rs` says which shard holds a partition.
 
 use crate::io::Io;
 use crate::partition::Partition;
