@@ -2,7 +2,8 @@
 
 use crate::confirm::Confirmation;
 use crate::output::counted;
-use crate::server_args::{MonitoringArgs, Server};
+use crate::server_args::MonitoringArgs;
+use crate::server_args::names::Server;
 use crate::server_process::{self, FlushLogOnExit};
 use anyhow::{Context, ensure};
 use clap::{CommandFactory, Parser, Subcommand};
@@ -63,8 +64,8 @@ pub fn command() -> clap::Command {
     CommandLine::command()
 }
 
-pub fn main() -> ExitCode {
-    let (command_line, warnings) = match Server::Broker.parse::<CommandLine>() {
+pub fn main(controller: &clap::Command) -> ExitCode {
+    let (command_line, warnings) = match Server::Broker.parse::<CommandLine>(controller) {
         Ok(parsed) => parsed,
         Err(status) => return status,
     };

@@ -52,3 +52,23 @@ impl Confirmation {
         Ok(())
     }
 }
+
+#[derive(Args)]
+pub(crate) struct Confirmed<T: Args> {
+    #[command(flatten)]
+    pub(crate) args: T,
+    #[command(flatten)]
+    pub(crate) confirmation: Confirmation,
+}
+
+impl<T: Args> Confirmed<T> {
+    /// Asks if `effect` finds one.
+    pub(crate) fn confirm(
+        self,
+        target: &dyn Display,
+        effect: impl FnOnce(&T) -> Option<String>,
+    ) -> Result<T> {
+        effect(&self.args).map_or(Ok(()), |it| self.confirmation.ask(target, &it))?;
+        Ok(self.args)
+    }
+}

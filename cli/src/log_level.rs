@@ -1,15 +1,14 @@
 //! `millrace log-level`: shows or changes the log levels of running servers.
 
 use crate::client_options::ClientOptions;
-use crate::controller::OptionalControllers;
-use crate::output::Format;
+use crate::output::{Format, Table};
+use crate::status::optional::OptionalControllers;
 use crate::target::{self, Access, Sources};
 use anyhow::{Context, Error, Result, anyhow, bail, ensure};
 use clap::Args;
 use control_api::calls::Status;
 use control_api::client::ControlClient;
 use control_api::inspection::{Inspected, Inspection, LogLevel};
-use controlplane::operator::Table;
 use kafka_client::Client;
 use process_support::log_levels::{EXPIRY_KEY, ROOT};
 use process_support::parse::{self, SECONDS};
@@ -85,7 +84,7 @@ pub(crate) fn run(arguments: Arguments, sources: &Sources) -> Result<()> {
         target::check_controllers(sources, named.addresses.clone(), &named.credentials, access)?;
     let controllers = named.of_cluster(&cluster);
     let asking = ask_controllers(&controllers.client, &arguments.controller, &request);
-    let report = crate::controller::on_runtime(asking)?;
+    let report = crate::control::on_runtime(asking)?;
     report.print(&request, arguments.client.format())
 }
 

@@ -2,11 +2,10 @@
 
 use crate::client_options::ClientOptions;
 use crate::confirm::Confirmation;
-use crate::output::{self, Format};
+use crate::output::{self, Format, Table};
 use crate::target::{Access, Identity, Sources};
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand, value_parser};
-use controlplane::operator::Table;
 use kafka_client::error::check;
 use kafka_client::metadata::Reassignment;
 use kafka_client::offsets::TopicPartition;

@@ -1,12 +1,20 @@
 //! `millrace`: parses the command line, runs a subcommand and turns its result into an exit status.
 
-use crate::controller::commands;
+use crate::backup::args::{BackupArgs, DeleteBackupArgs, RestoreArgs};
+use crate::balancer::{self, BalancerArgs};
+use crate::brokers::{self, BrokersArgs};
+use crate::confirm::Confirmed;
+use crate::losses::{self, LossesArgs};
 use crate::output::{self, StdoutClosed};
-use crate::server_args::convert;
+use crate::quorum::features::{self, FeaturesArgs};
+use crate::quorum::{self, QuorumArgs};
+use crate::replicas::{self, ReassignArgs, ReplicasArgs};
+use crate::status::{self, StatusArgs};
 use crate::target::Sources;
 use crate::{
-    acl, clients, cluster, dev, generate, group, log_level, partition, profile, quota,
-    registry_server, schema, secrets, setup, support_bundle, top, topic, transaction, user,
+    acl, backup, clients, cluster, convert, dev, generate, group, log_level, mirror, partition,
+    profile, quota, registry_server, schema, secrets, setup, support_bundle, top, topic,
+    transaction, user,
 };
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -64,7 +72,7 @@ enum Command {
     /// Show brokers, shards, topic rates, group lag, moves and clients, live
     Top(top::Arguments),
     #[command(flatten)]
-    Controllers(Box<commands::Command>),
+    Controllers(Box<ControllerCommand>),
     /// Show or change the log levels of running servers
     #[command(alias = "log-levels")]
     LogLevel(log_level::Arguments),
@@ -90,6 +98,42 @@ enum Command {
     /// Generate documentation for all programs
     #[command(hide = true, subcommand)]
     Generate(generate::Command),
+}
+
+// These use the controllers. Each checks its target, and asks before a change that cannot be undone.
+#[derive(Subcommand)]
+enum ControllerCommand {
+    /// Show whether the cluster is well and what to do if not, through its controllers. Exits with 0 only if it is well
+    #[command(alias = "health")]
+    Status(StatusArgs),
+    /// List the brokers, or cordon, drain, remove or maintain one
+    #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+    #[command(alias = "broker")]
+    Brokers(Confirmed<BrokersArgs>),
+    /// Show what the balancer moves and why, or change its mode
+    #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+    Balancer(BalancerArgs),
+    /// List each partition's leader, replicas and ISR, as the controllers have them. It needs no broker
+    Replicas(ReplicasArgs),
+    /// Reassign a topic to the given brokers or change its replication factor. The balancer then leaves it alone
+    Reassign(Confirmed<ReassignArgs>),
+    /// Form a new cluster, or show or change the voters and the leader of the controller quorum
+    Quorum(Confirmed<QuorumArgs>),
+    /// Show the versions of all servers, or finish an upgrade
+    #[command(alias = "feature")]
+    Features(Confirmed<FeaturesArgs>),
+    /// List the partitions that may have lost acknowledged records, or acknowledge that
+    #[command(alias = "loss")]
+    Losses(Confirmed<LossesArgs>),
+    /// Back up the metadata and the committed offsets of the running controllers to a file
+    Backup(BackupArgs),
+    /// Form a cluster on empty controllers, from the brokers' metadata or from the object store
+    Restore(Confirmed<RestoreArgs>),
+    /// Delete a paused continuous backup from the object store
+    DeleteBackup(Confirmed<DeleteBackupArgs>),
+    /// Copy topics from Kafka or another Millrace cluster at the same offsets, and take them over
+    #[command(subcommand, alias = "mirrors")]
+    Mirror(mirror::Command),
 }
 
 pub fn main() -> ExitCode {
@@ -135,7 +179,7 @@ pub fn main() -> ExitCode {
 
 fn run(cli: Cli, sources: &Sources) -> anyhow::Result<ExitCode> {
     let result = match cli.command {
-        Command::Controllers(command) => return commands::run(*command, sources),
+        Command::Controllers(command) => return run_with_controllers(*command, sources),
         Command::Partition(arguments) => partition::run(arguments, sources),
         Command::Schema(arguments) => schema::run(&arguments, sources),
         Command::Registry(command) => registry_server::run(command, sources),
@@ -170,4 +214,21 @@ fn run(cli: Cli, sources: &Sources) -> anyhow::Result<ExitCode> {
         }
     };
     result.map(|()| ExitCode::SUCCESS)
+}
+
+fn run_with_controllers(command: ControllerCommand, sources: &Sources) -> anyhow::Result<ExitCode> {
+    match command {
+        ControllerCommand::Status(it) => status::run(it, sources),
+        ControllerCommand::Brokers(it) => brokers::run(it, sources),
+        ControllerCommand::Balancer(it) => balancer::run(it, sources),
+        ControllerCommand::Replicas(it) => replicas::run(it, sources),
+        ControllerCommand::Reassign(it) => replicas::reassign(it, sources),
+        ControllerCommand::Quorum(it) => quorum::run(it, sources),
+        ControllerCommand::Features(it) => features::run(it, sources),
+        ControllerCommand::Losses(it) => losses::run(it, sources),
+        ControllerCommand::Backup(it) => backup::back_up(it),
+        ControllerCommand::Restore(it) => backup::restore(it, sources),
+        ControllerCommand::DeleteBackup(it) => backup::delete(it, sources),
+        ControllerCommand::Mirror(it) => mirror::run(it, sources),
+    }
 }

@@ -1,12 +1,11 @@
 //! `millrace quota`: the quotas of users, client ids and IP addresses (KIP-546).
 
 use crate::client_options::ClientOptions;
-use crate::output::Format;
+use crate::output::{Format, Table};
 use crate::target::{Access, Sources};
 use crate::values::parse_pair;
 use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
-use controlplane::operator::Table;
 use kafka_client::Client;
 use kafka_client::error::check;
 use process_support::parse::{self, BYTES};

@@ -1,14 +1,13 @@
 //! `millrace user`: the SCRAM credentials with which clients log in (KIP-554). The password is salted here and never sent.
 
 use crate::client_options::ClientOptions;
-use crate::output::Format;
+use crate::output::{Format, Table};
 use crate::password;
 use crate::target::{Access, Sources};
 use anyhow::{Context, Result, ensure};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand, value_parser};
 use control_api::security::scram::{ITERATIONS_MAX, ITERATIONS_MIN, ScramMechanism};
-use controlplane::operator::Table;
 use kafka_client::Client;
 use kafka_client::error::{check, code_of};
 use serde_json::json;

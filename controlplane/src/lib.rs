@@ -1,13 +1,13 @@
 //! Millrace's control plane: two Raft groups that keep the cluster's metadata and the consumers' offsets.
 //!
 //! [`meta::MetaState`] and [`offsets::OffsetsState`] are pure state machines. The simulator runs them and the [`handlers`] without tokio or
-//! Raft. Everything else puts them behind openraft, a listener and an operator's command line.
+//! Raft. Everything else puts them behind openraft and a listener.
 
 mod admission;
 pub mod backup;
-mod balance;
+pub mod balance;
 pub mod brokers;
-mod clock;
+pub mod clock;
 pub mod command;
 mod compat;
 pub mod config;
@@ -23,7 +23,6 @@ pub mod meta;
 mod metrics;
 pub mod node;
 pub mod offsets;
-pub mod operator;
 pub mod process;
 pub mod proposal;
 pub mod quorum;

@@ -193,7 +193,7 @@ fn brokers_and_commands_ask_for_no_outdated_feature_level() {
     let old = definitions.filter(is_old);
     let old = Vec::from_iter(old.map(|(name, _)| format!("Level::{name}")));
     assert!(old.iter().any(|it| it.ends_with("::RECOVERY")), "{old:?}");
-    let judged = ["dataplane", "cli/src", "controlplane/src/operator"];
+    let judged = ["dataplane", "cli/src"];
     let mut faults = Vec::new();
     for file in rust_files() {
         if judged.iter().any(|folder| file.is_in(folder)) {

@@ -4,16 +4,15 @@ mod file;
 pub(crate) mod selection;
 mod suggest;
 
+use self::selection::Selection;
 use crate::client_options::ClientOptions;
 use crate::input;
-use crate::output::Format;
+use crate::output::{Format, Table};
 use crate::target::{Access, Sources};
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Args, Subcommand};
 use control_api::security::acl::Acl;
-use controlplane::operator::Table;
 use kafka_client::Client;
-use selection::Selection;
 use serde_json::json;
 use std::path::PathBuf;
 

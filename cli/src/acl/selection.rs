@@ -1,6 +1,7 @@
 //! The flags of `millrace acl`, which are those of `kafka-acls`. They either spell out ACLs or filter existing ones.
 
 use crate::output;
+use crate::values::parse_principal;
 use anyhow::{Result, anyhow, bail, ensure};
 use clap::{Args, ValueEnum};
 use control_api::security::acl::{
@@ -65,17 +66,6 @@ enum Pattern {
     Prefixed,
     Any,
     Match,
-}
-
-/// Certificate subjects and token subjects can contain a colon, so only `User:` counts as a type.
-pub(crate) fn parse_principal(text: &str) -> Result<String, &'static str> {
-    match text.split_once(':') {
-        _ if text.is_empty() || text == "User:" => Err("the name is empty"),
-        Some(("User", _)) => Ok(text.to_owned()),
-        Some((kind, _)) if kind.eq_ignore_ascii_case("user") => Err("write the type as `User:`"),
-        Some((kind, _)) if kind.eq_ignore_ascii_case("group") => Err("only users are principals"),
-        _ => Ok(format!("User:{text}")),
-    }
 }
 
 /// Brokers compare a single address as text, with IPv6 in full: an ACL for `::1` would never apply.

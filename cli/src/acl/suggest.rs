@@ -1,8 +1,8 @@
 //! `millrace acl suggest`: the fewest ACLs that allow what clients have done.
 
-use super::selection::parse_principal;
 use crate::clients::usage;
 use crate::output;
+use crate::values::parse_principal;
 use anyhow::{Result, ensure};
 use clap::Args;
 use control_api::security::acl::{

@@ -4,5 +4,5 @@
 static ALLOCATOR: ring::allocations::Counting = ring::allocations::Counting;
 
 fn main() -> std::process::ExitCode {
-    millrace::broker::main()
+    millrace::broker::main(&millrace::controller::command())
 }

@@ -1,5 +1,5 @@
 //! The `millrace-controller` executable.
 
 fn main() -> std::process::ExitCode {
-    millrace::controller::main()
+    millrace::controller::main(&millrace::broker::command())
 }

@@ -1,10 +1,9 @@
 //! `millrace cluster log-dirs`: the sizes of disks and replicas.
 
 use crate::model::size;
-use crate::output::Format;
+use crate::output::{Format, Table};
 use anyhow::{Result, anyhow};
 use clap::Args;
-use controlplane::operator::Table;
 use kafka_client::Client;
 use serde_json::json;
 use std::collections::BTreeSet;

@@ -5,7 +5,7 @@ mod status;
 
 use crate::client_options::ClientOptions;
 use crate::configs::{self, ConfigOptions};
-use crate::controller::OptionalControllers;
+use crate::status::optional::OptionalControllers;
 use crate::target::{Access, Sources};
 use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};

@@ -1,11 +1,11 @@
 //! `millrace cluster status`: the verdict, the brokers and the controllers, through a broker.
 
-use crate::controller::OptionalControllers;
+use crate::health::verdict::Health;
 use crate::model::health::BrokersView;
-use crate::output::{self, Format};
+use crate::output::{self, Format, Table};
+use crate::status::optional::OptionalControllers;
 use crate::target::Identity;
 use anyhow::{Result, bail, ensure};
-use controlplane::operator::{Health, Table};
 use kafka_client::Client;
 use kafka_client::error::is_denied;
 use kafka_client::metadata::Metadata;

@@ -1,7 +1,7 @@
 //! Decides whether a change of configs needs the user's confirmation, and asks for it.
 
 use super::retention::{describe_loss, find_tightened};
-use super::{Change, Setting};
+use super::units::{Change, Setting};
 use crate::confirm::Confirmation;
 use crate::model::records::name_all;
 use anyhow::Result;

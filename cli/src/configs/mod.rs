@@ -7,23 +7,20 @@ mod units;
 
 pub(crate) use self::consent::{Consent, Doubts, find_loss};
 pub(crate) use self::retention::decides_retention;
+use self::units::Change;
 pub(crate) use self::units::{Setting, parse_config};
 use crate::confirm::Confirmation;
-use crate::output::{self, Format};
+use crate::output::{self, Format, Table};
 use crate::target::{Access, Identity};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use config_tables::advice::{broker_warning, most_similar, topic_warning, why_not_dynamic};
-use controlplane::operator::Table;
 use kafka_client::configs::{Config, Resource};
 use kafka_client::error::code_of;
 use kafka_client::{Client, ErrorCode};
 use process_support::parse;
 use serde_json::json;
 use std::path::PathBuf;
-
-/// A key and its new value. Without a value, the key gets its default.
-type Change<'a> = (&'a str, Option<&'a str>);
 
 #[derive(Args)]
 pub(crate) struct ConfigOptions {

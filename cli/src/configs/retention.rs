@@ -1,9 +1,9 @@
 //! Finds the records that a change of configs would delete, on a topic or on those that inherit it.
 
-use super::Change;
+use super::units::Change;
 use crate::model::records::{RecordCount, name_all};
 use crate::model::size::{self, LocalSizes};
-use crate::topic::storage::EARLIEST_LOCAL;
+use crate::model::time_search::EARLIEST_LOCAL;
 use anyhow::{Context, Result};
 use config_tables::topic_config::{REMOTE_STORAGE_ENABLE, TopicConfig, topic_key};
 use kafka_client::Client;

@@ -2,15 +2,14 @@
 
 use super::{Consent, Doubts, Setting, alter, is_set_on, send, warn_about};
 use crate::input;
-use crate::output::{self, Format};
+use crate::output::{self, Format, Table};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use config_tables::backup::RESTORE_SEQUENCE;
 use config_tables::schema_validation::USED_ID;
-use controlplane::operator::Table;
 use kafka_client::Client;
 use kafka_client::configs::{Resource, parse_properties};
 use process_support::printable::Printable;
-use serde::de::{Deserializer, MapAccess, Visitor};
+use serde::de::{MapAccess, Visitor};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

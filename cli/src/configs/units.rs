@@ -1,6 +1,7 @@
 //! Converts values such as `7d` and `10MiB` into the plain numbers that brokers accept.
 
 use crate::values::parse_pair;
+use anyhow::Result;
 use config_tables::config_key::ConfigType;
 use config_tables::group_config::group_key;
 use config_tables::topic_config::{broker_key, topic_key};
@@ -76,3 +77,6 @@ fn has_unit(value: &str) -> bool {
     let value = value.trim();
     value.starts_with(|it: char| it.is_ascii_digit()) && value.ends_with(char::is_alphabetic)
 }
+
+/// A key and its new value. Without a value, the key gets its default.
+pub(super) type Change<'a> = (&'a str, Option<&'a str>);

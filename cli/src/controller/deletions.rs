@@ -2,10 +2,10 @@
 
 use crate::configs::{self, Consent, Doubts, Setting, decides_retention};
 use crate::confirm::Confirmation;
+use crate::control::broker_client::ask_brokers;
 use anyhow::{Result, anyhow};
 use config_tables::topic_config::broker_key;
 use control_api::client::ControlClient;
-use controlplane::operator::ask_brokers;
 use kafka_client::configs::Resource;
 
 const TARGET: &str = "the cluster of --controllers";

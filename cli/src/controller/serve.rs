@@ -1,6 +1,6 @@
 //! `millrace-controller serve`: the controller's settings, and running it until a signal arrives.
 
-use super::credentials::CredentialArgs;
+use crate::control::credentials::CredentialArgs;
 use crate::server_args::MonitoringArgs;
 use anyhow::Context;
 use clap::builder::BoolishValueParser;

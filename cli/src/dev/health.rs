@@ -1,9 +1,9 @@
 //! Starts the processes of a local cluster, configures it, and waits until it returns a record.
 
-use super::layout::{Cluster, Kind, Member};
 use super::process::{self, Age, Process};
 use super::stop_request::StopRequest;
 use super::{http, security};
+use crate::local_cluster::layout::{Cluster, Kind, Member};
 use crate::output;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use kafka_client::clock::now;
@@ -169,7 +169,7 @@ fn create_administrator(cluster: &Cluster) -> Result<(), Failure> {
     command.args([
         "user",
         "create",
-        crate::setup::ADMINISTRATOR,
+        crate::setup::directory::ADMINISTRATOR,
         "--password-file",
     ]);
     command.arg(security::path(cluster, security::PASSWORD_FILE));

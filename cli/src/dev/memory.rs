@@ -1,6 +1,6 @@
 //! Divides a memory limit among the processes of a local cluster.
 
-use super::layout::{Cluster, Kind};
+use crate::local_cluster::layout::{Cluster, Kind};
 use anyhow::{Result, anyhow, ensure};
 use process_support::host_memory::MemoryLimit;
 use process_support::parse;

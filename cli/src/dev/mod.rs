@@ -7,11 +7,8 @@
 //! DIR/objects/       the store of --tiered
 //! ```
 
-pub(crate) mod discovery;
-mod external;
 mod health;
 mod http;
-pub(crate) mod layout;
 mod memory;
 mod process;
 mod registry;
@@ -23,12 +20,13 @@ mod stop_request;
 mod supervisor;
 mod temporary;
 
+use self::process::Age;
+use self::temporary::shut_down;
+use crate::local_cluster::layout::{Cluster, Kind, Member};
 use crate::output::Format;
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
 use kafka_client::clock::now;
-use layout::{Cluster, Kind, Member};
-use process::Age;
 pub(crate) use process::is_new_cluster;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -132,16 +130,9 @@ fn stop(cluster: &Cluster, format: Format) -> Result<()> {
     format.print(&text, &json)
 }
 
-fn shut_down(cluster: &Cluster) -> Result<()> {
-    match cluster.temporary {
-        true => temporary::destroy(cluster),
-        false => process::stop_all(cluster),
-    }
-}
-
 fn start(target: &Target, wait: bool, format: Format) -> Result<()> {
     let (mut cluster, member) = target.load()?;
-    if let Some(pid) = process::running_pid(&cluster, member) {
+    if let Some(pid) = crate::local_cluster::layout::running_pid(&cluster, member) {
         bail!("{member} already runs (pid {})", pid.as_raw_nonzero());
     }
     let mut process = process::spawn(&mut cluster, member, Age::Existing)?;
@@ -176,7 +167,8 @@ fn start(target: &Target, wait: bool, format: Format) -> Result<()> {
 
 fn kill(target: &Target, format: Format) -> Result<()> {
     let (cluster, member) = target.load()?;
-    process::running_pid(&cluster, member).with_context(|| format!("{member} does not run"))?;
+    crate::local_cluster::layout::running_pid(&cluster, member)
+        .with_context(|| format!("{member} does not run"))?;
     process::signal(&cluster, member, Signal::KILL)?;
     ensure!(
         process::wait_for_exit(&cluster, member),
@@ -187,7 +179,7 @@ fn kill(target: &Target, format: Format) -> Result<()> {
 
 /// Its fields have the same meaning as those of `dev status`.
 fn outcome(cluster: &Cluster, member: Member, state: &str) -> Value {
-    let pid = process::running_pid(cluster, member);
+    let pid = crate::local_cluster::layout::running_pid(cluster, member);
     json!({
         "process": member.to_string(),
         "state": state,

@@ -1,17 +1,18 @@
 //! Starts, recognizes, signals and stops the processes of a local cluster.
 
-use super::layout::{Cluster, Kind, Member, replace_file};
-use super::{external, registry, security, temporary};
+use super::{registry, security, temporary};
+use crate::files::replace_file;
+use crate::local_cluster::external;
+use crate::local_cluster::layout::{Cluster, Kind, Member, running_pid, stored_pid};
 use crate::output;
 use anyhow::{Context, Result, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use kafka_client::clock::now;
 use rustix::io::Errno;
-use rustix::process::{Pid, Resource, Signal, getrlimit, kill_process, setrlimit};
+use rustix::process::{Resource, Signal, getrlimit, kill_process, setrlimit};
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
 use std::os::fd::OwnedFd;
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
@@ -180,21 +181,6 @@ fn raise_limits() {
             output::warn(format!("cannot raise the {resource:?} limit: {error}"));
         }
     }
-}
-
-/// A pid file can outlive its process and the pid can be reused, so the command line must name the member's data directory.
-pub(super) fn running_pid(cluster: &Cluster, member: Member) -> Option<Pid> {
-    let pid = stored_pid(cluster, member)?;
-    let command_line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    let data = cluster.data_of(member);
-    let mut words = command_line.split(|byte| *byte == 0);
-    words.find(|word| *word == data.as_os_str().as_bytes())?;
-    Pid::from_raw(pid)
-}
-
-fn stored_pid(cluster: &Cluster, member: Member) -> Option<i32> {
-    let text = fs::read_to_string(cluster.pid_file(member)).ok()?;
-    text.trim().parse().ok()
 }
 
 /// A process loses its command line before its threads have closed its files and ports.

@@ -1,30 +1,18 @@
 //! The schema registry of a local cluster. This command binds its port and hands it over, so a
 //! taken port is replaced without a race, and clients can connect before the process has started.
 
-use super::layout::{Cluster, Member};
 use super::{http, security};
+use crate::local_cluster::layout::{self, Cluster, Member};
 use crate::output;
 use anyhow::{Context, Result};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::process::Command;
 
 pub(super) const DEFAULT_PORT: u16 = 8081;
 
-fn ip(cluster: &Cluster) -> IpAddr {
-    let external = cluster.external.as_ref();
-    external.map_or(Ipv4Addr::LOCALHOST.into(), |it| it.ip)
-}
-
-/// The address for the commands on this host.
-pub(super) fn address(cluster: &Cluster) -> SocketAddr {
-    let ip = Some(ip(cluster)).filter(|it| !it.is_unspecified());
-    let port = cluster.listen_port(Member::REGISTRY);
-    SocketAddr::new(ip.unwrap_or(Ipv4Addr::LOCALHOST.into()), port)
-}
-
 pub(super) fn local_url(cluster: &Cluster) -> Option<String> {
     let scheme = if cluster.secure { "https" } else { "http" };
-    (cluster.registry_port).map(|_| format!("{scheme}://{}", address(cluster)))
+    (cluster.registry_port).map(|_| format!("{scheme}://{}", layout::registry_address(cluster)))
 }
 
 /// The URL for the user's clients, with the host of the bootstrap address.
@@ -40,10 +28,10 @@ pub(super) fn listen(cluster: &mut Cluster) -> Result<TcpListener> {
     let wanted = cluster.listen_port(Member::REGISTRY);
     // A port that the firewall forwards to a container can be bound.
     let is_free = wanted != 0 && http::connect(wanted).is_none();
-    let first = is_free.then(|| TcpListener::bind((ip(cluster), wanted)).ok());
+    let first = is_free.then(|| TcpListener::bind((layout::registry_ip(cluster), wanted)).ok());
     let listener = first
         .flatten()
-        .map_or_else(|| TcpListener::bind((ip(cluster), 0)), Ok);
+        .map_or_else(|| TcpListener::bind((layout::registry_ip(cluster), 0)), Ok);
     let listener = listener.context("the registry cannot listen; add --no-registry")?;
     let port = listener.local_addr()?.port();
     if wanted != 0 && port != wanted {
@@ -64,7 +52,9 @@ pub(super) fn configure(cluster: &Cluster, command: &mut Command) {
             command.env_remove(name);
         }
     }
-    let brokers = cluster.members_of(super::Kind::Broker).into_iter();
+    let brokers = cluster
+        .members_of(crate::local_cluster::layout::Kind::Broker)
+        .into_iter();
     let brokers = Vec::from_iter(brokers.map(|it| cluster.address(it)));
     command.args(["registry", "serve", "--bootstrap", &brokers.join(",")]);
     command

@@ -1,10 +1,11 @@
 //! The files of `millrace dev --secure`, in `DIR/security`, which only its owner can enter: the certificates, the administrator's
 //! password, and the settings with which clients log in as the administrator.
 
-use super::layout::{Cluster, Kind, replace_file};
 use crate::certificates::Authority;
+use crate::files::replace_file;
+use crate::local_cluster::layout::{Cluster, Kind};
 use crate::output;
-use crate::setup::ADMINISTRATOR;
+use crate::setup::directory::ADMINISTRATOR;
 use anyhow::{Context, Result};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use process_support::shell::quoted;

@@ -1,13 +1,14 @@
 //! Starts a whole local cluster, prints how to reach it, and stops it on Ctrl-C.
 
-use super::external::{Advertise, External, Listen};
 use super::health::{PortInUse, Startup};
-use super::layout::{BROKERS_MAX, Cluster, Kind, Member, PORT_MAX, replace_file};
 use super::process::{self, Age};
 use super::stop_request::StopRequest;
 use super::supervisor::Supervisor;
 use super::temporary::{self, Workspace};
 use super::{http, registry, security, status_line};
+use crate::files::replace_file;
+use crate::local_cluster::external::{Advertise, External, Listen};
+use crate::local_cluster::layout::{BROKERS_MAX, Cluster, Kind, Member, PORT_MAX};
 use crate::output::{self, Format};
 use crate::profile::{self, Profile};
 use anyhow::{Context, Result, bail, ensure};
@@ -144,7 +145,7 @@ fn run_cluster(
     if !stop.is_made() {
         // Again, in case a controller has turned out to be removed.
         if let Err(error) = started.and_then(|()| write_profile(&cluster)) {
-            if let Err(error) = super::shut_down(&cluster) {
+            if let Err(error) = super::temporary::shut_down(&cluster) {
                 output::report(&error);
             }
             let data = cluster.data.display();
@@ -167,7 +168,7 @@ fn run_cluster(
     };
     let has_crashed = cluster.temporary && !stop.is_made() && !temporary::is_destroyed(&cluster);
     if stop.is_made() || cluster.temporary || supervised.is_err() {
-        let stopped = super::shut_down(&cluster);
+        let stopped = super::temporary::shut_down(&cluster);
         if let Some(supervisor) = &mut supervisor {
             supervisor.copy_logs(&cluster);
         }

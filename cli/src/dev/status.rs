@@ -1,11 +1,10 @@
 //! `millrace dev status`: which processes of a local cluster run, and where.
 
-use super::layout::Cluster;
 use super::process;
 use crate::http;
-use crate::output::Format;
+use crate::local_cluster::layout::{self, Cluster};
+use crate::output::{Format, Table};
 use anyhow::{Result, ensure};
-use controlplane::operator::Table;
 use serde_json::json;
 
 /// Fails unless every process is ready, apart from controllers that have left the quorum.
@@ -13,7 +12,7 @@ pub(super) fn run(cluster: &Cluster, format: Format) -> Result<()> {
     let mut table = Table::new(&["process", "state", "pid", "address", "metrics", "log"]);
     let mut unready = Vec::new();
     for member in cluster.members() {
-        let pid = process::running_pid(cluster, member);
+        let pid = layout::running_pid(cluster, member);
         let metrics = cluster.metrics_address(member);
         let state = match pid {
             None if process::was_removed(cluster, member) => "removed",

@@ -1,11 +1,10 @@
 //! The status line of a cluster that runs in the foreground.
 
-use super::http;
-use super::layout::{Cluster, Kind};
 use super::process::{self, Process};
 use super::stop_request::StopRequest;
 use super::supervisor::Supervisor;
-use super::temporary;
+use super::{http, temporary};
+use crate::local_cluster::layout::{self, Cluster, Kind};
 use crate::output::{self, Format};
 use anyhow::Result;
 use kafka_client::clock::now;
@@ -83,7 +82,7 @@ fn report_exit(cluster: &Cluster, process: &mut Process, line_start: &str) {
 fn line(cluster: &Cluster, [rate_in, rate_out]: [f64; 2]) -> String {
     let [brokers, controllers] = [Kind::Broker, Kind::Controller].map(|kind| {
         let members = cluster.members_of(kind);
-        let pids = members.iter().map(|it| process::running_pid(cluster, *it));
+        let pids = members.iter().map(|it| layout::running_pid(cluster, *it));
         format!("{}/{}", pids.flatten().count(), members.len())
     });
     let (leader, topics) = match pages(cluster, Kind::Controller)

@@ -1,8 +1,8 @@
 //! `millrace dev --supervise`, for a container: copies the servers' logs to stderr, and fails when a
 //! server ends unexpectedly. It restarts nothing, which is the job of the container engine.
 
-use super::layout::{Cluster, Member};
 use super::{process, temporary};
+use crate::local_cluster::layout::{self, Cluster, Member};
 use crate::output;
 use anyhow::{Result, ensure};
 use process_support::printable::Printable;
@@ -78,7 +78,7 @@ impl Log {
 fn has_failed(cluster: &Cluster, member: Member) -> bool {
     let was_signalled = || cluster.signalled_file(member).exists();
     // The file is read twice, because `dev start` or `dev kill` may run in between.
-    if was_signalled() || process::running_pid(cluster, member).is_some() || was_signalled() {
+    if was_signalled() || layout::running_pid(cluster, member).is_some() || was_signalled() {
         return false;
     }
     let is_destroyed = cluster.temporary && temporary::is_destroyed(cluster);

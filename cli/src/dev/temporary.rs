@@ -1,7 +1,7 @@
 //! `millrace dev --temporary`: the directory and settings of a throw-away cluster, and its removal.
 
-use super::layout::Cluster;
 use super::process;
+use crate::local_cluster::layout::Cluster;
 use crate::output;
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
@@ -145,5 +145,12 @@ fn remove(directory: &Path) -> Result<()> {
                 return result.with_context(|| format!("cannot delete {}", directory.display()));
             }
         }
+    }
+}
+
+pub(super) fn shut_down(cluster: &Cluster) -> Result<()> {
+    match cluster.temporary {
+        true => temporary::destroy(cluster),
+        false => process::stop_all(cluster),
     }
 }

@@ -2,9 +2,8 @@
 
 use crate::model::age::{AgeReader, largest_backlogs};
 use crate::model::lag::{Logs, Progress};
-use crate::output::Format;
+use crate::output::{Format, Table};
 use anyhow::{Context, Result};
-use controlplane::operator::Table;
 use kafka_client::groups::{Group, Member};
 use kafka_client::offsets::TopicPartition;
 use kafka_client::share_groups::SHARE;

@@ -3,11 +3,10 @@
 use super::offsets_file;
 use crate::confirm::Confirmation;
 use crate::input;
-use crate::output::{self, Format};
+use crate::output::{self, Format, Table};
 use crate::target::Identity;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, value_parser};
-use controlplane::operator::Table;
 use kafka_client::Client;
 use kafka_client::offsets::Offsets;
 use kafka_client::share_groups::SHARE;

@@ -1,7 +1,7 @@
 //! The flags of `group reset-offsets` that choose the new offsets.
 
+use crate::time::parse_past_time;
 use clap::Args;
-use controlplane::operator::parse_past_time;
 use std::ops::Range;
 
 /// Where a group is to go on.

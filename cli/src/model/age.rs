@@ -1,7 +1,7 @@
 //! How old the records are that a group has yet to read, by their timestamps.
 
 use super::lag::{Logs, Progress};
-use crate::topic::time_search::first_timestamp;
+use crate::model::time_search::first_timestamp;
 use kafka_client::Client;
 use kafka_client::clock::wall_clock_ms;
 use kafka_client::offsets::TopicPartition;

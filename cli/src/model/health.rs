@@ -1,9 +1,9 @@
 //! A cluster's health as far as its brokers can tell. The controllers know more, such as lost data.
 
+use crate::health::verdict::{Health, PartitionState, Replication};
 use crate::voters::{self, UNREACHABLE, Voter};
 use anyhow::{Context, Result};
 use config_tables::topic_config::MIN_ISR;
-use controlplane::operator::{Health, PartitionState, Replication};
 use kafka_client::error::check;
 use kafka_client::metadata::{Metadata, Reassignment};
 use kafka_client::{Client, address_of};

@@ -5,3 +5,4 @@ pub(crate) mod health;
 pub(crate) mod lag;
 pub(crate) mod records;
 pub(crate) mod size;
+pub(crate) mod time_search;

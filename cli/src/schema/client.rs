@@ -1,20 +1,20 @@
 //! Finds a schema registry, and calls its REST API.
 
-use crate::dev::discovery;
+use crate::local_cluster::discovery;
 use crate::profile::{self, Profile};
+use crate::registry_urls::{http_client, is_loopback, parse_urls};
 use crate::target::Brokers;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use kafka_client::settings::Settings;
 use registry::schema::{Definition, Reference, Schema};
 use reqwest::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
-use reqwest::{Method, Url, redirect};
+use reqwest::{Method, Url};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::cell::Cell;
 use std::fmt::{self, Display};
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Runtime;
@@ -31,34 +31,6 @@ pub(crate) struct RegistryOption {
     /// of --command-config [default: that of `millrace dev`]
     #[arg(long, global = true, env = "MILLRACE_REGISTRY", value_name = "URL")]
     registry: Option<String>,
-}
-
-/// Its errors do not quote the text, which may have a password.
-pub(super) fn parse_url(text: &str) -> Result<Url> {
-    let url = Url::parse(text.trim()).ok();
-    let url = url.filter(|it| matches!(it.scheme(), "http" | "https"));
-    url.context("a registry's URL begins with http:// or https://")
-}
-
-/// A password may have a comma too.
-pub(crate) fn parse_urls(text: &str) -> Result<Vec<Url>> {
-    let text = text.replace(", http", ",http");
-    let mut urls = text.split(",http");
-    let first = urls.next().map(parse_url);
-    let others = urls.map(|it| parse_url(&format!("http{it}")));
-    first.into_iter().chain(others).collect()
-}
-
-/// It follows no redirect, and has no proxy for loopback addresses.
-pub(super) fn http_client(urls: &[Url]) -> reqwest::ClientBuilder {
-    // It fails only if this process has one already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let http = reqwest::Client::builder().redirect(redirect::Policy::none());
-    if urls.iter().all(is_loopback) {
-        http.no_proxy()
-    } else {
-        http
-    }
 }
 
 impl RegistryOption {
@@ -284,9 +256,4 @@ impl Registry {
             Ok(parsed)
         }
     }
-}
-
-fn is_loopback(url: &Url) -> bool {
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback())
 }

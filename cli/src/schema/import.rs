@@ -1,7 +1,8 @@
 //! `millrace schema import`: copies another registry with its ids. It can be repeated.
 
-use super::client::{Registry, Version, if_found, parse_url};
+use super::client::{Registry, Version, if_found};
 use crate::output::{Format, counted};
+use crate::registry_urls::parse_url;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use process_support::parse;

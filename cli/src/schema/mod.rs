@@ -3,17 +3,15 @@
 mod client;
 pub(crate) mod codec;
 mod import;
-pub(crate) mod readiness;
 
-pub(crate) use self::client::{Registry, RegistryOption, parse_urls};
+pub(crate) use self::client::{Registry, RegistryOption};
 use self::client::{Version, if_found};
 use crate::client_options::ClientOptions;
 use crate::confirm::Confirmation;
-use crate::output::Format;
+use crate::output::{Format, Table};
 use crate::target::{self, Access, Sources};
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand, ValueEnum, value_parser};
-use controlplane::operator::Table;
 use process_support::parse;
 use process_support::printable::{Printable, printable_lines};
 use registry::schema::{Definition, Reference, SchemaType};

@@ -1,6 +1,7 @@
 //! Reads a server's TOML file. Each key is the name of a flag, with underscores, dashes or, as in Kafka, dots.
 
-use super::{LISTENER_CONFIG, Server, kafka_keys};
+use super::kafka_keys;
+use super::names::{LISTENER_CONFIG, Server};
 use clap::{Arg, Command};
 use config_tables::advice::most_similar;
 use dataplane::security::overrides::flag_name;
@@ -8,10 +9,10 @@ use process_support::parse;
 use std::path::Path;
 use toml::{Table, Value};
 
-pub(super) const LISTENER_PREFIX: &str = "listener.name.";
+pub(crate) const LISTENER_PREFIX: &str = "listener.name.";
 
 /// Each setting of the file: its flag, its key as written, and its value as the flag takes it.
-pub(super) fn read<'a>(
+pub(crate) fn read<'a>(
     path: &Path,
     server: Server,
     command: &'a Command,
@@ -66,7 +67,7 @@ fn settings(command: &Command) -> impl Iterator<Item = &Arg> {
     arguments.filter(|arg| arg.get_long() != Some("config"))
 }
 
-pub(super) fn setting<'a>(command: &'a Command, key: &str) -> Option<&'a Arg> {
+pub(crate) fn setting<'a>(command: &'a Command, key: &str) -> Option<&'a Arg> {
     let flag = key.replace(['_', '.'], "-");
     settings(command).find(|arg| arg.get_long() == Some(flag.as_str()))
 }

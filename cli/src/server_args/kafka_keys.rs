@@ -1,6 +1,6 @@
 //! What to do instead of writing a key of Kafka's server.properties in a TOML file.
 
-use super::Server;
+use super::names::Server;
 use config_tables::advice::in_milliseconds;
 use config_tables::kafka_settings::{Change, kafka_settings};
 use config_tables::topic_config::{BROKER_KEYS, topic_key};
@@ -37,13 +37,13 @@ pub const EQUIVALENTS: &[(&str, &str, &str)] = &[
     ("zookeeper.connect", "controllers", "peers"),
 ];
 
-pub(super) const ONE_DIRECTORY: &str =
+pub(crate) const ONE_DIRECTORY: &str =
     "a server has one data directory, so combine several disks with RAID or LVM";
 
 /// `None` if Kafka has no such key. Underscores and dashes count as dots.
 ///
 /// The value is shown only if it is a number: a line of server.properties may hold a password.
-pub(super) fn advice(key: &str, value: &str, server: Server) -> Option<String> {
+pub(crate) fn advice(key: &str, value: &str, server: Server) -> Option<String> {
     let name = key.to_lowercase().replace(['_', '-'], ".");
     let is_list = name.starts_with("log.dir") && value.contains(',');
     let advice = equivalent(&name, server)
@@ -78,7 +78,7 @@ fn dynamic(name: &str, value: &str) -> Option<String> {
 }
 
 /// The cluster's config that replaces this key.
-pub(super) fn dynamic_key(name: &str) -> Option<&str> {
+pub(crate) fn dynamic_key(name: &str) -> Option<&str> {
     let topic_default = topic_key(name).filter(|key| key.acts);
     let replacement = in_milliseconds(name).or(topic_default.and_then(|key| key.broker_key));
     let name = replacement.unwrap_or(name);
@@ -88,7 +88,7 @@ pub(super) fn dynamic_key(name: &str) -> Option<&str> {
 }
 
 /// The value for the key that replaces this one, which may have another unit.
-pub(super) fn dynamic_value(name: &str, value: &str) -> String {
+pub(crate) fn dynamic_value(name: &str, value: &str) -> String {
     let (unit, unit_ms) = match name.rsplit('.').next() {
         Some("hours") => ("h", 3_600_000),
         Some("minutes") => ("m", 60_000),
@@ -102,7 +102,7 @@ pub(super) fn dynamic_value(name: &str, value: &str) -> String {
     }
 }
 
-pub(super) fn unsupported(name: &str, server: Server) -> Option<&'static str> {
+pub(crate) fn unsupported(name: &str, server: Server) -> Option<&'static str> {
     if name == "process.roles" {
         return Some("remove it; millrace-broker and millrace-controller are separate programs");
     }

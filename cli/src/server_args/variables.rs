@@ -44,10 +44,11 @@ pub(super) fn listener_lines() -> impl Iterator<Item = OsString> {
 }
 
 /// A warning for each variable that looks like a setting and is none. Both servers may share one environment. Values are never shown.
-pub(super) fn unknown() -> Vec<String> {
+pub(super) fn unknown(servers: [&Command; 2]) -> Vec<String> {
     let mut known = OTHER_NAMES.map(str::to_owned).to_vec();
-    collect_names(&crate::broker::command(), &mut known);
-    collect_names(&crate::controller::command(), &mut known);
+    for server in servers {
+        collect_names(server, &mut known);
+    }
     let is_known = |name: &str| {
         let rest = name.strip_prefix(PREFIX);
         name.starts_with(VARIABLE_PREFIX) || known.iter().any(|it| Some(it.as_str()) == rest)

@@ -1,6 +1,7 @@
 //! The Secrets that the Helm chart uses by default.
 
-use super::{ADMINISTRATOR, AUTHORITIES, Directory, settings};
+use super::directory::{ADMINISTRATOR, AUTHORITIES, Directory};
+use super::settings;
 use anyhow::Result;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Map, Value, json};

@@ -1,12 +1,12 @@
 //! The user as which the schema registry logs in.
 
+use crate::control::users;
 use crate::output;
 use anyhow::Result;
 use control_api::client::ControlClient;
 use control_api::security::acl::{
     Acl, AclEntry, Operation, PatternType, Permission, ResourcePattern, ResourceType, WILDCARD,
 };
-use controlplane::operator;
 use kafka_client::schemas::TOPIC;
 
 pub(super) const NAME: &str = "registry";
@@ -33,7 +33,7 @@ pub(crate) async fn create(client: &ControlClient, password: &str) -> Result<()>
             permission: Permission::Allow,
         },
     });
-    if !operator::create_service_user(client, NAME, password.as_bytes(), acls.into()).await? {
+    if !users::create_service_user(client, NAME, password.as_bytes(), acls.into()).await? {
         output::note(&format!(
             "the user {NAME} exists, so it keeps its password and its ACLs"
         ));

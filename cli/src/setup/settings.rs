@@ -1,6 +1,6 @@
 //! The texts of the settings files that `millrace setup` writes.
 
-use super::ADMINISTRATOR;
+use super::directory::ADMINISTRATOR;
 use std::path::Path;
 
 pub(super) const INSTALLED: &str = "/etc/millrace";

@@ -1,6 +1,6 @@
 //! The object store's settings, for the brokers and for `millrace restore --from-bucket`.
 
-use super::Directory;
+use super::directory::Directory;
 use super::settings::INSTALLED;
 use crate::profile::{STORE, STORE_KEYS_FILE};
 use anyhow::{Context, Result};

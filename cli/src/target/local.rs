@@ -4,7 +4,7 @@
 //! If two clusters could be meant, a command may still read, but it changes neither.
 
 use super::servers::is_among;
-use crate::dev::discovery::{self, Running};
+use crate::local_cluster::discovery::{self, Running};
 use crate::profile::{BOOTSTRAP, CONTROLLERS, Profile};
 use process_support::{parse, shell};
 use std::io::ErrorKind;

@@ -5,15 +5,16 @@ mod clients;
 mod sample;
 mod view;
 
+use self::sample::Update;
+use self::view::View;
 use crate::client_options::BrokerOptions;
-use crate::controller::OptionalControllers;
+use crate::status::optional::OptionalControllers;
 use crate::target::{self, Access, Sources};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use crossterm::event::{self, Event, KeyCode, KeyEvent, KeyModifiers};
 use process_support::parse::{self, MILLISECONDS};
 use ratatui::DefaultTerminal;
-use sample::Update;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use std::io::{IsTerminal, stdin, stdout};
 use std::sync::Arc;
@@ -21,7 +22,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 use std::time::Duration;
-use view::View;
 
 const REDRAW_INTERVAL: Duration = Duration::from_millis(500);
 

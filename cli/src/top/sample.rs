@@ -2,17 +2,17 @@
 
 use super::clients::{ClientSample, ClientSampler};
 use crate::clients::owners;
-use crate::controller::Controllers;
+use crate::health::verdict::Health;
 use crate::model::age::{AgeReader, Backlog, largest_backlogs};
 use crate::model::health::BrokersView;
 use crate::model::lag::{Logs, Progress};
 use crate::model::size::{self, LocalSizes};
+use crate::status::optional::Controllers;
 use crate::target::Brokers;
 use anyhow::Result;
 use control_api::balancing::BalancerStatus;
 use control_api::calls::DescribeBalancer;
 use control_api::inspection::StateOwner;
-use controlplane::operator::Health;
 use crossterm::event::Event;
 use kafka_client::Client;
 use kafka_client::clock::now;

@@ -2,11 +2,11 @@
 
 use super::clients::ClientSample;
 use super::sample::Sample;
+use crate::health::verdict::Health;
 use crate::output::shorten;
 use anyhow::Result;
 use control_api::balancing::{BalancerStatus, MoveStatus};
 use control_api::inspection::StateOwner;
-use controlplane::operator::Health;
 use crossterm::event::KeyCode;
 use kafka_client::clock::now;
 use kafka_client::error::Refusal;
@@ -14,7 +14,6 @@ use kafka_client::metadata::Reassignment;
 use process_support::printable::Printable;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
-use ratatui::style::Stylize;
 use ratatui::text::Line;
 use ratatui::widgets::{Block, Paragraph, Row, Table};
 use std::cmp::Reverse;
@@ -22,7 +21,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use unicode_width::UnicodeWidthStr;
 
 const HELP: &str = "q quit   1-5 one table   0 all tables   6 clients   7 owners   arrows scroll";
 /// These have no place in the grid.

@@ -3,12 +3,11 @@
 use crate::configs::{self, Consent, Doubts, Setting, parse_config, which_are_set};
 use crate::confirm::Confirmation;
 use crate::model::records::{RecordCount, name_all};
-use crate::output::{self, Format};
+use crate::output::{self, Format, Table};
 use crate::target::Identity;
 use anyhow::{Context, Result};
 use clap::{ArgGroup, Args, value_parser};
 use config_tables::advice::topic_warning;
-use controlplane::operator::Table;
 use kafka_client::configs::Resource;
 use kafka_client::error::{check, code_of};
 use kafka_client::{Client, REQUEST_TIMEOUT_MS};

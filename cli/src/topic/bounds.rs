@@ -1,11 +1,11 @@
 //! Where `millrace topic consume` begins and stops in each partition.
 
 use super::progress::{Position, Positions};
-use super::time_search::first_offsets_at;
+use crate::model::time_search::first_offsets_at;
 use crate::output;
+use crate::time::{parse_past_time, parse_time};
 use anyhow::{Context, Result, ensure};
 use clap::{Args, value_parser};
-use controlplane::operator::{parse_past_time, parse_time};
 use kafka_client::Client;
 use kafka_client::offsets::{Offsets, TopicPartition};
 

@@ -1,8 +1,8 @@
 //! `millrace topic list --deleted`, and what the brokers say about deleted topics.
 
-use crate::output::{Format, counted};
+use crate::output::{Format, Table, counted};
+use crate::time::format_time;
 use anyhow::{Context, Result};
-use controlplane::operator::{Table, format_time};
 use kafka_client::deleted_topics::DeletedTopic;
 use kafka_client::{Client, retry};
 use serde_json::json;

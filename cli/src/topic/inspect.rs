@@ -1,9 +1,8 @@
 //! `millrace topic list` and `describe`.
 
-use crate::output::Format;
+use crate::output::{Format, Table};
 use anyhow::Result;
 use clap::Args;
-use controlplane::operator::Table;
 use kafka_client::Client;
 use kafka_client::configs::Resource;
 use monoio::time::timeout;

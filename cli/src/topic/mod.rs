@@ -18,19 +18,19 @@ mod producer;
 mod progress;
 mod purge;
 pub(crate) mod record_json;
+pub(crate) mod restore;
 mod schemas;
 mod share_consumer;
 mod share_session;
 pub(crate) mod storage;
 mod subscription;
 mod template;
-pub(crate) mod time_search;
 mod trim;
 mod undelete;
 
+use self::restore::TopicRestoreArgs;
 use crate::client_options::ClientOptions;
 use crate::configs::{self, ConfigOptions};
-use crate::controller::topic_restore::{self, TopicRestoreArgs};
 use crate::output::Format;
 use crate::target::{Access, Sources};
 use clap::{Args, Subcommand};
@@ -107,7 +107,7 @@ fn dispatch(arguments: Arguments, sources: &Sources) -> anyhow::Result<()> {
         }
         Command::Restore(options) => {
             let is_json = matches!(client.format(), Format::Json);
-            return topic_restore::run(options, is_json, sources);
+            return restore::run(options, is_json, sources);
         }
         Command::Config { options, .. } => options.access(),
         Command::Consume(options) => options.access(),
@@ -147,12 +147,4 @@ fn dispatch(arguments: Arguments, sources: &Sources) -> anyhow::Result<()> {
             Command::Consume(options) => consume::run(client, options, registry, format).await,
         },
     )
-}
-
-/// A tab is hard to type in a shell, so `\t` stands for one, as in kcat.
-fn parse_separator(text: &str) -> Result<String, &'static str> {
-    match text.is_empty() {
-        true => Err("the separator is empty"),
-        false => Ok(text.replace("\\t", "\t")),
-    }
 }

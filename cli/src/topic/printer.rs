@@ -1,12 +1,12 @@
 //! Formats the records that `millrace topic consume` prints.
 
 use super::backlog::{Backlog, Discarded};
-use super::parse_separator;
 use super::record_json::{self, Origin};
 use super::schemas::DecodedRecord;
 use super::template::{Delimiter, Encoding, Template, Token};
 use crate::output::{self, Format};
 use crate::schema::codec::Decoder;
+use crate::values::parse_separator;
 use anyhow::{Result, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;

@@ -2,14 +2,13 @@
 
 use super::accumulator::{Appender, NewRecord};
 use super::lines::Lines;
-use super::parse_separator;
 use super::producer::Producer;
 use super::record_json::{self, Encoding, Evidence, JsonRecord};
 use super::schemas::{Encoders, SchemaOptions};
 use super::template::Delimiter;
 use crate::output::{Format, counted};
 use crate::schema::{Registry, RegistryOption};
-use crate::values::parse_pair;
+use crate::values::{parse_pair, parse_separator};
 use anyhow::{Context, Result, bail, ensure};
 use bench::codec::Codec;
 use clap::{Args, ValueEnum, value_parser};

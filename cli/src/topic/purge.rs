@@ -1,10 +1,10 @@
 //! `millrace topic delete --purge`. It says `purged` only when every broker has confirmed that it has
 //! no record of the topic, and the object store has none either.
 
-use crate::output::{self, Format, counted};
+use crate::output::{self, Format, Table, counted};
+use crate::time::format_time;
 use anyhow::{Context, Result, ensure};
 use control_api::ids::TopicId;
-use controlplane::operator::{Table, format_time};
 use kafka_client::clock::{now, wall_clock_ms};
 use kafka_client::error::is_retriable;
 use kafka_client::purges::{PurgeState, Stage};

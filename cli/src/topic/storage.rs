@@ -1,15 +1,11 @@
 //! `millrace topic describe-storage`: which records are on the brokers' disks and in the store.
 
 use crate::model::size::{self, LocalSizes};
-use crate::output::Format;
+use crate::model::time_search::{EARLIEST_LOCAL, LATEST_TIERED};
+use crate::output::{Format, Table};
 use anyhow::{Result, anyhow};
-use controlplane::operator::Table;
 use kafka_client::Client;
 use serde_json::json;
-
-/// Timestamps with a special meaning in ListOffsets (KIP-405 and KIP-1005).
-pub(crate) const EARLIEST_LOCAL: i64 = -4;
-const LATEST_TIERED: i64 = -5;
 
 /// A broker that does not respond fails the command, after the rest was shown.
 pub(super) async fn describe(client: &mut Client, name: &str, format: Format) -> Result<()> {

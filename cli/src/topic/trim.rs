@@ -1,11 +1,11 @@
 //! `millrace topic trim`: deletes the records before an offset or a time.
 
 use crate::confirm::Confirmation;
-use crate::output::{self, Format};
+use crate::output::{self, Format, Table};
 use crate::target::Identity;
+use crate::time::{format_time, parse_past_time};
 use anyhow::{Context, Result, ensure};
 use clap::{ArgGroup, Args, value_parser};
-use controlplane::operator::{Table, format_time, parse_past_time};
 use kafka_client::error::check;
 use kafka_client::offsets::{Offsets, TopicPartition};
 use kafka_client::{Client, REQUEST_TIMEOUT_MS, retry};

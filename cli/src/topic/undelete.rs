@@ -2,15 +2,16 @@
 //! backup, whichever has the most.
 
 use super::deleted::{Listed, read_all, summarize};
+use crate::backup::time_restore::{RestoreTarget, TimeRestoreRequest, restore_topic_at};
 use crate::confirm::Confirmation;
-use crate::controller::OptionalControllers;
-use crate::output::{self, Format, counted};
+use crate::control::answers::Form;
+use crate::output::{self, Format, Table, counted};
+use crate::status::optional::OptionalControllers;
 use crate::target::Identity;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use control_api::ids::TopicId;
 use control_api::succession::{RUNNING_GROUPS, RUNNING_GROUPS_WAIT};
-use controlplane::operator::{Form, RestoreTarget, Table, TimeRestoreRequest, restore_topic_at};
 use kafka_client::Client;
 use kafka_client::clock::now;
 use kafka_client::deleted_topics::Undeletion;
