@@ -1,8 +1,7 @@
 """The driver behind `scripts/bench`, for every benchmark that compares Millrace with another server.
 
     __main__    chooses a suite, and writes its results even when it is interrupted
-    suites/     one module for each of --table, --keyed, --against-kafka, --compaction, --security, --transactions, --balancing,
-                --tiering, --share, --mirror, --incidents, --profiles and --published
+    suites/     one module for each mode of `scripts/bench`
     workloads   the table of workloads              ratios, chart, report   what is made of the results
     lab         which servers run, and on which cores and ports             servers   how each one starts, and its topics
     clients/    the programs that send the load     host, disk              CPU time and device writes during a run

@@ -1,16 +1,14 @@
-"""Runs the suite that the arguments name. Without one it runs --keyed, which `scripts/bench --only keyed-N` relies on."""
+"""Runs the suite that the arguments name. Without one it runs --table."""
 
 import signal
 import sys
 
-from driver.suites.against_kafka import AgainstKafka
 from driver.suites.balancing import Balancing
 from driver.suites.base import Suite
 from driver.suites.compaction import Compaction
 from driver.suites.counts import Counts
 from driver.suites.incidents import Incidents
 from driver.suites.instructions import Instructions
-from driver.suites.keyed import Keyed
 from driver.suites.mirror import Mirror
 from driver.suites.profiles import Profiles
 from driver.suites.published import Published
@@ -21,15 +19,11 @@ from driver.suites.sweep import Sweep
 from driver.suites.table import Table
 from driver.suites.temporary import Temporary
 from driver.suites.tiering import Tiering
-from driver.suites.transactions import Transactions
 
 SUITES: list[type[Suite]] = [
     Table,
-    Keyed,
-    AgainstKafka,
     Compaction,
     Security,
-    Transactions,
     Balancing,
     Tiering,
     Share,
@@ -46,7 +40,7 @@ SUITES: list[type[Suite]] = [
 
 
 def suite_of(arguments: list[str]) -> Suite:
-    chosen = next((suite for suite in SUITES if f"--{suite.name}" in arguments), Keyed)
+    chosen = next((suite for suite in SUITES if f"--{suite.name}" in arguments), Table)
     return chosen(arguments)
 
 

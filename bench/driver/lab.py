@@ -12,7 +12,7 @@ from unittest import mock
 from cluster import Cluster, free_port
 
 from driver import disk, host
-from driver.servers import Floor, Kafka, Millrace, Server
+from driver.servers import Kafka, Millrace, Server
 from driver.warm_up import Loads, warm_up
 from driver.workloads import Workload
 
@@ -31,28 +31,20 @@ SERVERS = {
     "baseline": Variant("baseline", {}),
     "kafka": Variant("kafka", {}),
     "kafka-flushed": Variant("kafka", {"flush.messages": "1"}),
-    "floor": Variant("floor", {}),
-    "floor-external": Variant("floor-external", {}),
 }
 # Added to --port, by process. `millrace-second` is for a suite that starts two clusters of the same build.
-PORT_OFFSETS = {"millrace": 0, "kafka": 10, "floor": 20, "floor-external": 21, "baseline": 30, "millrace-epoll": 40, "millrace-second": 44}
+PORT_OFFSETS = {"millrace": 0, "kafka": 10, "baseline": 30, "millrace-epoll": 40, "millrace-second": 44}
 
 
 def is_kafka(name: str) -> bool:
     return SERVERS[name].process == "kafka"
 
 
-def is_floor(name: str) -> bool:
-    return SERVERS[name].process.startswith("floor")
-
-
 def is_millrace(name: str) -> bool:
-    return not (is_kafka(name) or is_floor(name))
+    return not is_kafka(name)
 
 
 def supports(name: str, workload: Workload) -> bool:
-    if is_floor(name):
-        return workload.kind in ("produce", "perf-test") and workload.brokers == 1
     if workload.kind == "restart":
         return is_millrace(name)
     # Kafka at its defaults would not feel a limit that leaves the page cache alone.
@@ -138,8 +130,6 @@ class Lab:
         if process == "kafka":
             return self.start_kafka(stack, port, brokers)
         with host.on_cores(self.cores):
-            if process.startswith("floor"):
-                return Floor(stack, port, self.options.floor if process == "floor-external" else None)
             environment = self.millrace_environment(stack, port)
             if self.broker_shards:
                 environment["MILLRACE_SHARDS"] = str(self.broker_shards)

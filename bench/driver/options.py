@@ -33,7 +33,7 @@ def programs_directory(text: str) -> Path:
 class Parser(argparse.ArgumentParser):
     def __init__(self, suite: str, description: str | None) -> None:
         super().__init__(prog=f"scripts/bench --{suite}", description=description)
-        self.set_defaults(baseline=None, floor=None, server=None)
+        self.set_defaults(baseline=None, server=None)
         self.add_argument(f"--{suite}", action="store_true", help=argparse.SUPPRESS)
         self.add_argument("--port", type=at_least(1), metavar="P", help="use ports from P to P+3050 (default: free ports)")
         self.add_argument("--out", type=Path, default=ROOT / "bench-results", metavar="DIR", help=f"where {suite}.json goes")

@@ -78,18 +78,13 @@ class Ratio(NamedTuple):
 DEFAULT_RATIOS = [
     Ratio("quiet-5000", CPU, 2, other_workload="quiet-1"),
     Ratio("idle-5000", "broker_core_percent", 2),
-    Ratio("keyed-1000", CPU, 1.7, "floor"),
     Ratio("keyed-1000-consumed", "p50_ms", 1, "baseline"),
     Ratio("keyed-1000-peak", RATE, 2.5, "kafka"),
-    Ratio("keyed-1000-peak", CPU, 3.5, "floor"),
     Ratio("keyed-100-peak", RATE, 1.15, "kafka"),
     Ratio("librdkafka-100-peak", RATE, 1.15, "kafka"),
-    Ratio("keyed-100-peak", CPU, 2.2, "floor"),
     Ratio("lz4-100", CPU, 0.5, "kafka"),
-    Ratio("bulk-8", CPU, 1.4, "floor"),
     Ratio("perf-test-1", RATE, 0.9, "kafka"),
     Ratio("perf-test-8", RATE, 1.1, "kafka"),
-    Ratio("perf-test-8", RATE, 0.9, "floor"),
     Ratio("backlog-8", RATE, 1, "kafka"),
     Ratio("backlog-8-cold", CPU, 1, "kafka"),
     Ratio("keyed-100-replicated-consumed", "p50_ms", 1, "baseline"),
@@ -126,9 +121,5 @@ def needed_servers(workloads: Sequence[str]) -> dict[str, list[str]]:
 
 
 def reported(runs: Runs) -> Iterator[Ratio]:
-    """The ratios of the workloads that ran. Those against the floor are repeated for an external one."""
-    for ratio in RATIOS:
-        if ratio.workload in runs:
-            yield ratio
-            if ratio.server == "floor" and "floor-external" in runs[ratio.workload]:
-                yield ratio._replace(server="floor-external")
+    """The ratios of the workloads that ran."""
+    return (ratio for ratio in RATIOS if ratio.workload in runs)

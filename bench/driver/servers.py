@@ -43,7 +43,6 @@ class Server:
     """A running cluster, which has at most one topic of the driver's. Subclasses register their cleanup with an `ExitStack`."""
 
     brokers = 1
-    partitions_per_request = PARTITIONS_PER_REQUEST
     calm_seconds_max = 20
 
     def __init__(self, port: int) -> None:
@@ -82,12 +81,12 @@ class Server:
         self.drop_topic()
         name, client = name or f"bench-{next(TOPIC_NUMBERS)}", self.connect()
         wait_until(lambda: len(client.list_topics(timeout=ADMIN_SECONDS).brokers) == self.brokers, "all brokers to register")
-        count, settings = min(partitions, self.partitions_per_request), {"min.insync.replicas": str(min(2, replicas)), **configs}
+        count, settings = min(partitions, PARTITIONS_PER_REQUEST), {"min.insync.replicas": str(min(2, replicas)), **configs}
         client.create_topics([admin.NewTopic(name, count, replicas, config=settings)], **TIMEOUTS)[name].result()
         self.topic = Topic(name, partitions, replicas, configs)
         self.open_partitions(count)
         while count < partitions:
-            count = min(partitions, count + self.partitions_per_request)
+            count = min(partitions, count + PARTITIONS_PER_REQUEST)
             client.create_partitions([admin.NewPartitions(name, count)], **TIMEOUTS)[name].result()
             self.open_partitions(count)
 
@@ -244,26 +243,3 @@ class Kafka(Server):
             wait_until(is_applied, "flush.messages to change")
             self.topic = self.topic._replace(configs=configs)
         return True
-
-
-class Floor(Server):
-    """`millrace-bench sink --mode kafka`, or another program that takes PORT FILE and prints a line when it listens."""
-
-    partitions_per_request = 100_000
-
-    def __init__(self, stack: contextlib.ExitStack, port: int, program: Path | None) -> None:
-        super().__init__(port)
-        file = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="millrace-floor-")), "journal")
-        own = [generator.program(), "sink", "--mode", "kafka", "--port", port, "--data", file]
-        command = list(map(str, [program, port, file] if program else own))
-        self.process = stack.enter_context(subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE))
-        stack.callback(self.process.kill)
-        if not (self.process.stdout and self.process.stdout.readline()):
-            raise RuntimeError(f"the floor did not start: {' '.join(command)}")
-
-    @property
-    def broker_pids(self) -> list[int]:
-        return [self.process.pid]
-
-    def open_partitions(self, count: int) -> None:
-        """Its partitions have no files."""

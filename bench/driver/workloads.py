@@ -185,27 +185,6 @@ PAGE = [
     "latency-100",
 ]
 
-KEYED_DEFAULTS = [
-    *(keyed(count, variant, peak) for count in (100, 1000, 10_000) for variant in (None, "limited") for peak in (False, True)),
-    keyed(300, "spread"),
-    keyed(300, "replicated"),
-    keyed(300, "replicated", peak=True),
-    keyed(1000, "replicated"),
-]
-
-# What stock clients on one core cannot send, for --against-kafka: the partitions, and the arguments of `millrace-bench`.
-GENERATED = {
-    "200 B a request, peak produce": (8, "produce --record-bytes 200 --batch-bytes 300 --in-flight 5"),
-    "64 KiB at 100 MB/s, `acks=1`, until a consumer has it": (
-        8,
-        "e2e --record-bytes 65400 --records-per-second 1530 --linger-ms 0 --acks 1",
-    ),
-    "1,000 producers of 10 records/s, a partition each": (
-        1000,
-        "produce --record-bytes 200 --batch-bytes 300 --connections 1000 --records-per-second 10000 --linger-ms 0",
-    ),
-}
-
 
 def parse_keyed(name: str) -> Workload:
     if found := re.fullmatch(r"bulk-([1-9][0-9]{0,3})", name):

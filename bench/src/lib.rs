@@ -14,7 +14,6 @@
 //!    window                                  which requests are in flight
 //! offsets  groups                            commits of many groups, and what is asked of their coordinators
 //! instructions                               the client of `scripts/bench --instructions`
-//! floor                                      `sink`: the least work that a durable produce path must do
 //! limits                                     the host's limits: loopback, disk, memory and wakeups
 //! ```
 
@@ -25,7 +24,6 @@ pub mod consume;
 pub mod e2e;
 pub mod fetch;
 pub mod filler;
-pub mod floor;
 pub mod follow;
 pub mod groups;
 pub mod idempotence;

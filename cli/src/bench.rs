@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::secrets;
-use bench::{consume, e2e, floor, instructions, limits, offsets, produce, ramp, smoke};
+use bench::{consume, e2e, instructions, limits, offsets, produce, ramp, smoke};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use kafka_client::settings::Settings;
 
@@ -36,8 +36,6 @@ enum Command {
     Ramp(ramp::Arguments),
     /// Measure offset commit throughput and latency across many groups
     Offsets(offsets::Arguments),
-    /// Run the floor: a server that does the least work that a durable produce request needs
-    Sink(floor::Arguments),
     /// The client of `scripts/bench --instructions`
     #[command(hide = true)]
     Instructions(instructions::Arguments),
@@ -65,7 +63,6 @@ pub fn main() -> ExitCode {
         Command::E2e(arguments) => e2e::run(arguments),
         Command::Ramp(arguments) => ramp::run(arguments),
         Command::Offsets(arguments) => offsets::run(arguments),
-        Command::Sink(arguments) => floor::run(arguments),
         Command::Instructions(arguments) => instructions::run(arguments),
     };
     match result {

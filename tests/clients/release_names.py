@@ -1,4 +1,4 @@
-"""Collects the public names of a set of programs by running them. Each name is one line, such as `flag millrace-bench sink --port`."""
+"""Collects the public names of a set of programs by running them. Each name is one line, such as `flag millrace-bench smoke --bootstrap`."""
 
 import hashlib
 import json

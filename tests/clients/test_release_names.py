@@ -13,9 +13,8 @@ from release_data import meta_leader
 # The release notes give the replacement of each.
 REMOVED = re.compile(
     r"""(
-        \w+\ millrace-bench\ (failover|compare|report|suite|sink-load)
-        | \w+\ millrace-bench\ sink\ --(runtime|logs|fresh|followers|mode\ (plain|dsync|memory|send))
-        | flag\ scripts/bench\ --(limits|sustained-seconds)
+        \w+\ millrace-bench\ (failover|compare|report|suite|sink|sink-load)
+        | flag\ scripts/bench\ --(limits|sustained-seconds|keyed|against-kafka|transactions|floor|producers)
         | \w+\ millrace-controller\ groups
         | \w+\ millrace\ restore-topic
         # Their successors keep the JSON fields.

@@ -1,4 +1,4 @@
-"""`scripts/bench --table` runs at a small size against a real broker and the floor. Its figures are not judged here."""
+"""`scripts/bench --table` runs at a small size against a real broker. Its figures are not judged here."""
 
 import json
 import os
@@ -22,15 +22,14 @@ def start(directory, *arguments):
     return subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 
-def test_a_stock_producer_runs_against_millrace_and_the_floor(tmp_path):
-    bench = start(tmp_path, "--only", "keyed-12", "--server", "millrace", "--server", "floor", "--rounds", "1")
+def test_a_stock_producer_runs_against_millrace(tmp_path):
+    bench = start(tmp_path, "--only", "keyed-12", "--server", "millrace", "--rounds", "1")
     stdout, stderr = bench.communicate()
     assert bench.returncode == 0, stderr
     results = json.loads((tmp_path / "table.json").read_text())
-    for server in ("millrace", "floor"):
-        (run,) = results["runs"]["keyed-12"][server]
-        assert run["bytes"] > 0 and run["cpu_seconds_per_gigabyte"] > 0
-        assert f"| keyed-12 | {server} | " in stdout
+    (run,) = results["runs"]["keyed-12"]["millrace"]
+    assert run["bytes"] > 0 and run["cpu_seconds_per_gigabyte"] > 0
+    assert "| keyed-12 | millrace | " in stdout
     assert results["complete"]
 
 

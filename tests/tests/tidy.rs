@@ -82,7 +82,6 @@ const IMPORT_RULES: [ImportRule; 7] = [
             "dataplane/src/broker/mod.rs",
             "dataplane/src/broker/tail_size.rs",
             "bench/src/limits/",
-            "bench/src/floor/",
         ],
     },
     ImportRule {

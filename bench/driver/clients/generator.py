@@ -32,11 +32,10 @@ def run(bootstrap: str, topic: str, pids: list[int], *arguments: object) -> Run:
     return report or {"bytes": 0, "error": done.stderr.strip() or f"millrace-bench exited with status {done.returncode}"}
 
 
-def produce(bootstrap: str, topic: str, pids: list[int], seconds: int, megabytes_per_second: int | None, keyed: bool = True) -> Run:
-    """Without a rate it finds the peak. Without keys, each request has one batch of 64 KiB."""
+def produce(bootstrap: str, topic: str, pids: list[int], seconds: int, megabytes_per_second: int | None) -> Run:
+    """Without a rate it finds the peak."""
     rate = ["--records-per-second", megabytes_per_second * 1_000_000 // RECORD_BYTES] if megabytes_per_second else []
-    shape = "--keyed" if keyed else "--batch-bytes=65536"
-    return run(bootstrap, topic, pids, *PRODUCE, shape, "--connections", KEYED_PRODUCERS, "--seconds", seconds, *rate)
+    return run(bootstrap, topic, pids, *PRODUCE, "--keyed", "--connections", KEYED_PRODUCERS, "--seconds", seconds, *rate)
 
 
 def open_partitions(bootstrap: str, topic: str, partitions: int) -> None:

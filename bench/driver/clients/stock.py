@@ -1,15 +1,13 @@
-"""Kafka's own performance tools and librdkafka, at their defaults. They send a number of records, so a run includes their start."""
+"""`kafka-producer-perf-test` at its defaults. It sends a number of records, so a run includes its start."""
 
 import contextlib
 import os
 import subprocess
 import tempfile
-import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-import confluent_kafka
 import real
 
 from driver.rounds import Run
@@ -41,7 +39,6 @@ def measure(server: Server, records: int, work: Callable[[], Outcome]) -> Run:
 class Java:
     """The tools all run in one JVM, so that its warm-up lasts. `stack` stops it."""
 
-    name = "Java client"
     END = "end-of-tool-output"
 
     def __init__(self, stack: contextlib.ExitStack) -> None:
@@ -64,56 +61,9 @@ class Java:
         self.errors.seek(0)
         raise RuntimeError(f"{name} failed:\n{output}{self.errors.read()[-3000:]}")
 
-    def produce(self, server: Server, records: int, per_second: int = -1) -> Outcome:
-        flags = ["--record-size", RECORD_BYTES, "--throughput", per_second, "--warmup-records", int(records * WARM_UP_SHARE)]
+    def produce(self, server: Server, records: int) -> Outcome:
+        flags = ["--record-size", RECORD_BYTES, "--throughput", -1, "--warmup-records", int(records * WARM_UP_SHARE)]
         # "... records sent, 81234.5 records/sec (77.47 MB/sec), 3.1 ms avg latency, ..., 2 ms 50th, 9 ms 95th, 12 ms 99th, 20 ms 99.9th."
         words = self.tool("ProducerPerformance", server, records, *flags).replace(",", " ").split()
         latencies = [float(words[words.index(name) - 2]) for name in ("50th", "99th", "99.9th.")]
         return Outcome(float(words[words.index("records/sec") - 1]), latencies)
-
-    def consume(self, server: Server, records: int) -> Outcome:
-        # The last column: records a second once the group has formed.
-        return Outcome(float(self.tool("ConsumerPerformance", server, records).split(",")[-1]), [])
-
-
-class Librdkafka:
-    """Its Python binding produces, and kcat reads."""
-
-    name = "librdkafka"
-
-    def produce(self, server: Server, records: int, per_second: int = -1) -> Outcome:
-        producer, topic = confluent_kafka.Producer({"bootstrap.servers": server.bootstrap}), server.topic_name
-        producer.list_topics(topic, timeout=10)
-        value = os.urandom(RECORD_BYTES)
-        latencies: list[float] = []
-        errors: list[object] = []
-
-        def delivered(error: object, message: Any) -> None:
-            if error:
-                errors.append(error)
-            else:
-                latencies.append(message.latency())
-
-        started_at = time.monotonic()
-        for number in range(records):
-            while per_second > 0 and number > (time.monotonic() - started_at) * per_second:
-                producer.poll(0.0005)
-            while True:
-                try:
-                    producer.produce(topic, value, on_delivery=delivered)
-                    break
-                except BufferError:
-                    producer.poll(0.01)
-            if number % 100 == 0:
-                producer.poll(0)
-        producer.flush()
-        seconds = time.monotonic() - started_at
-        if len(latencies) != records:
-            raise RuntimeError(f"{records - len(latencies)} records were not delivered: {errors[:1]}")
-        steady = sorted(latencies[int(records * WARM_UP_SHARE) :])
-        return Outcome(records / seconds, [steady[int(len(steady) * share)] * 1000 for share in QUANTILES.values()])
-
-    def consume(self, server: Server, records: int) -> Outcome:
-        command = ["kcat", "-C", "-q", "-b", server.bootstrap, "-t", server.topic_name, "-o", "beginning", "-c", str(records)]
-        subprocess.run(command, stdout=subprocess.DEVNULL, check=True)
-        return Outcome(None, [])

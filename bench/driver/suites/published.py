@@ -13,7 +13,7 @@ from typing import NamedTuple
 from driver import host, latency_chart, report
 from driver.clients import franz
 from driver.external import External
-from driver.lab import SERVERS, is_floor, is_kafka
+from driver.lab import SERVERS, is_kafka
 from driver.options import Parser, at_least, unique
 from driver.rounds import Run, interleaved
 from driver.servers import Kafka, Server
@@ -90,7 +90,7 @@ class Published(Suite):
     def parse(self, parser: Parser, arguments: list[str]) -> argparse.Namespace:
         add = parser.add_argument
         parser.only(list(SHAPES), "shape")
-        parser.servers([name for name in SERVERS if name != "baseline" and not is_floor(name)])
+        parser.servers([name for name in SERVERS if name != "baseline"])
         parser.baseline()
         add("--bootstrap", action="append", type=address, metavar="HOST:PORT", help="measure this cluster instead; may be repeated")
         add("--ca", type=Path, metavar="PEM", help="use SASL_SSL with this certificate authority, --user and $PASSWORD")

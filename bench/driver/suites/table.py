@@ -60,8 +60,6 @@ def plan_of(options: argparse.Namespace) -> Plan:
             names = page_servers(workload, needed[workload.name])
         elif options.baseline and (options.server or workload.name in chosen):
             names = [*names, "baseline"]
-        if "floor" in names and options.floor:
-            names = [*names, "floor-external"]
         if names := [name for name in unique(names) if supports(name, workload) and (name != "baseline" or options.baseline)]:
             plan[workload] = names
     return dict(sorted(plan.items(), key=lambda item: item[0].brokers))
@@ -82,12 +80,6 @@ def warm_up_workloads(measured: Sequence[Workload]) -> list[Workload]:
     return unique(loads)
 
 
-def executable(text: str) -> Path:
-    if not (Path(text).is_file() and os.access(text, os.X_OK)):
-        raise argparse.ArgumentTypeError(f"{text} is not a program")
-    return Path(text).absolute()
-
-
 def results_file(text: str) -> Results:
     try:
         results: Results = json.loads(Path(text).read_text())
@@ -98,7 +90,7 @@ def results_file(text: str) -> Results:
 
 
 class Table(Suite):
-    """Compares Millrace with Apache Kafka, with the floor and with another build, using stock clients in interleaved runs.
+    """Compares Millrace with Apache Kafka and with another build, using stock clients in interleaved runs.
 
     Each workload runs on the servers that its ratios need, unless --server names others. Those share one core, and the client has
     another. The results are table.json, table.md and table.svg."""
@@ -117,9 +109,8 @@ class Table(Suite):
         add("--only", action="append", type=workloads.parse, metavar="ROW", help=meaning)
         add("--extended", action="store_true", help="add the limited disk, restarts, and Kafka at fixed rates and with one producer")
         add("--page", action="store_true", help="the rows of the performance page, each with both equal comparisons; needs root")
-        parser.servers([name for name in SERVERS if name not in ("baseline", "floor-external")])
+        parser.servers([name for name in SERVERS if name != "baseline"])
         parser.baseline()
-        add("--floor", type=executable, metavar="PROGRAM", help="also measure this floor, which is started as PROGRAM PORT FILE")
         parser.rounds(3, warm_up_seconds=180)
         parser.number("--seconds", 4, "duration of a run")
         parser.number("--lead-in-seconds", 1, "unmeasured load before each run")

@@ -7,7 +7,6 @@
 
 mod commands;
 mod fake_broker;
-mod floor;
 mod limits;
 mod offsets;
 mod open_loop;
