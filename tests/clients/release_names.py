@@ -1,4 +1,4 @@
-"""Collects the public names of a set of programs by running them. Each name is one line, such as `flag millrace-bench smoke --bootstrap`."""
+"""Collects the public names of a set of programs by running them. Each name is one line, such as `flag millrace-bench produce --topic`."""
 
 import hashlib
 import json
