@@ -4,14 +4,12 @@ use crate::brokers::moves::{self, Move};
 use crate::confirm::Confirmed;
 use crate::control::answers::{Answer, Form, print};
 use crate::control::args::{AskArgs, MoveArgs};
-use crate::control::configs::configs;
 use crate::control::polling::{all_statuses, required_newest};
 use crate::control::{check_target, client, form, on_runtime, show, waiting};
 use crate::output::Table;
 use crate::target::{Access, Sources};
 use anyhow::{Context, Result};
 use clap::Args;
-use clap::builder::TypedValueParser;
 use control_api::client::ControlClient;
 use control_api::ids::BrokerId;
 use control_api::image::MetadataImage;
@@ -132,7 +130,7 @@ async fn list_partitions(
     form: Form,
 ) -> anyhow::Result<Answer> {
     let answers = all_statuses(client, controllers).await;
-    Ok(crate::list(&required_newest(&answers)?.image, form))
+    Ok(list(&required_newest(&answers)?.image, form))
 }
 
 #[derive(Args)]
@@ -184,8 +182,8 @@ async fn show_replicas(args: ReplicasArgs) -> anyhow::Result<ExitCode> {
     let form = form(args.ask.json);
     let client = client(args.ask)?;
     Ok(show(match args.topic {
-        Some(topic) => replicas::describe_topic(&client, &topic, form).await?,
-        None => replicas::list_partitions(&client, &controllers, form).await?,
+        Some(topic) => describe_topic(&client, &topic, form).await?,
+        None => list_partitions(&client, &controllers, form).await?,
     }))
 }
 
@@ -197,6 +195,6 @@ async fn reassign_topic(args: ReassignArgs) -> anyhow::Result<ExitCode> {
     };
     let (form, client) = (form(args.ask.json), client(args.ask)?);
     moves::move_and_wait(&client, &wanted, &args.wait).await?;
-    show(replicas::describe_topic(&client, &args.name, form).await?);
+    show(describe_topic(&client, &args.name, form).await?);
     Ok(ExitCode::SUCCESS)
 }

@@ -21,7 +21,7 @@ pub(crate) fn parse_principal(text: &str) -> Result<String, &'static str> {
 }
 
 /// A tab is hard to type in a shell, so `\t` stands for one, as in kcat.
-fn parse_separator(text: &str) -> Result<String, &'static str> {
+pub(crate) fn parse_separator(text: &str) -> Result<String, &'static str> {
     match text.is_empty() {
         true => Err("the separator is empty"),
         false => Ok(text.replace("\\t", "\t")),

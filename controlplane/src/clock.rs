@@ -18,6 +18,6 @@ pub(crate) fn since_1970_ms(time: SystemTime) -> u64 {
 }
 
 /// Whole seconds since a wall clock time in milliseconds; 0 if it is in the future.
-pub(crate) fn seconds_since(then_ms: i64) -> u64 {
+pub fn seconds_since(then_ms: i64) -> u64 {
     wall_clock_ms().saturating_sub(then_ms.try_into().unwrap_or(0)) / 1_000
 }

@@ -113,4 +113,4 @@ const _: () = {
 };
 
 /// How long a clock may be wrong after a start or a jump before it is believed.
-pub(crate) const CLOCK_GRACE: Duration = Duration::from_secs(600);
+pub const CLOCK_GRACE: Duration = Duration::from_secs(600);

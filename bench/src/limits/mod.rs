@@ -25,7 +25,6 @@ use anyhow::{Context, Result};
 
 use figure::Figures;
 use scratch::Scratch;
-pub(crate) use scratch::{PREWRITE_BYTES, prewrite};
 use timing::Timing;
 
 #[derive(Debug, clap::Args)]

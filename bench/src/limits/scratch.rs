@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use super::host::file_system;
 
 /// A prewritten file is a multiple of this.
-pub(crate) const PREWRITE_BYTES: u64 = 2 << 20;
+const PREWRITE_BYTES: u64 = 2 << 20;
 
 pub(super) struct Scratch {
     directory: PathBuf,
@@ -77,7 +77,7 @@ fn nameless_file(directory: &Path) -> io::Result<File> {
 }
 
 /// Makes the file's blocks written ones, because a write into reserved blocks also changes metadata.
-pub(crate) fn prewrite(path: &Path, bytes: u64) -> io::Result<()> {
+fn prewrite(path: &Path, bytes: u64) -> io::Result<()> {
     if fs::metadata(path).is_ok_and(|metadata| metadata.len() == bytes) {
         return Ok(());
     }

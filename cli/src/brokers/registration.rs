@@ -126,7 +126,7 @@ pub(crate) async fn list_brokers(
     let newest = required_newest(&answers)?;
     let summary = crate::brokers::security::summary(client, &answers, newest).await;
     let summary = summary.context("cannot fetch the listeners")?;
-    let table = crate::brokers::table(&newest.image, &summary, &last_beats(&answers));
+    let table = table(&newest.image, &summary, &last_beats(&answers));
     Ok(print(&table, form))
 }
 

@@ -9,7 +9,7 @@ use config_tables::schema_validation::USED_ID;
 use kafka_client::Client;
 use kafka_client::configs::{Resource, parse_properties};
 use process_support::printable::Printable;
-use serde::de::{MapAccess, Visitor};
+use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

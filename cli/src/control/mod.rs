@@ -20,7 +20,7 @@ use control_api::handshake::{Party, Role};
 use process_support::parse::Addresses;
 use process_support::printable::printable_lines;
 use rustix::fs::Mode;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::process::ExitCode;
 
 pub(crate) fn on_runtime<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {

@@ -6,7 +6,7 @@ use control_api::client::ControlClient;
 use control_api::frame::META_GROUP;
 use control_api::image::MetadataImage;
 use controlplane::meta::MetaState;
-use controlplane::raft::machine::Machine;
+use controlplane::raft::Machine;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

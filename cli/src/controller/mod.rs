@@ -48,7 +48,7 @@ async fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Serve(args) => serve::run(*args).await?,
         Command::Dump(args) => {
             let form = crate::control::form(args.json);
-            crate::controller::dump(&args.path, form, &mut std::io::stdout().lock())?;
+            dump::dump(&args.path, form, &mut std::io::stdout().lock())?;
         }
         Command::Status(ask) => return crate::status::show_status(ask, true, None).await,
         Command::Configs(args) => return admin::configs(args.command, args.ask).await,

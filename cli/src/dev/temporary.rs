@@ -150,7 +150,7 @@ fn remove(directory: &Path) -> Result<()> {
 
 pub(super) fn shut_down(cluster: &Cluster) -> Result<()> {
     match cluster.temporary {
-        true => temporary::destroy(cluster),
+        true => destroy(cluster),
         false => process::stop_all(cluster),
     }
 }

@@ -13,6 +13,7 @@ use serde_json::Value;
 use std::fmt::{self, Display};
 use std::io::{ErrorKind, Write, stderr, stdout};
 use std::sync::OnceLock;
+use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 static STDOUT_QUEUE: OnceLock<OutputQueue> = OnceLock::new();
 /// Unset if stderr is the same file as stdout, so that the lines of both stay in order.

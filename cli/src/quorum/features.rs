@@ -9,7 +9,6 @@ use crate::output::Table;
 use crate::target::{Access, Sources};
 use anyhow::{Context, Result};
 use clap::Args;
-use clap::builder::TypedValueParser;
 use control_api::calls::RaiseFeatureLevel;
 use control_api::client::ControlClient;
 use control_api::level::{FEATURE_NAME, Level};
@@ -101,11 +100,11 @@ pub(crate) async fn feature_levels(
     form: Form,
 ) -> anyhow::Result<Answer> {
     if let Some(level) = raise {
-        crate::quorum::raise_level(client, level).await?;
+        raise_level(client, level).await?;
     }
     let answers = all_statuses(client, controllers).await;
     required_newest(&answers)?;
-    Ok(crate::quorum::describe(&answers, form))
+    Ok(describe(&answers, form))
 }
 
 #[derive(Args)]
@@ -133,6 +132,6 @@ async fn execute(args: FeaturesArgs) -> anyhow::Result<ExitCode> {
     let controllers = Addresses::concat(&args.ask.controllers);
     let form = form(args.ask.json);
     let raise = args.raise.map(Level);
-    let answer = features::feature_levels(&client(args.ask)?, &controllers, raise, form).await?;
+    let answer = feature_levels(&client(args.ask)?, &controllers, raise, form).await?;
     Ok(show(answer))
 }

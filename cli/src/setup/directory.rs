@@ -16,10 +16,10 @@ pub(crate) const ADMINISTRATOR: &str = "admin";
 pub(super) const AUTHORITIES: [&str; 2] = ["cluster", "listener"];
 
 /// A directory that only its owner can enter.
-pub(super) struct Directory(PathBuf);
+pub(super) struct Directory(pub(super) PathBuf);
 
 impl Directory {
-    fn create(path: PathBuf) -> Result<Directory> {
+    pub(super) fn create(path: PathBuf) -> Result<Directory> {
         let created = fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -28,7 +28,7 @@ impl Directory {
         Ok(Directory(path))
     }
 
-    fn read(&self, name: &str) -> Result<Option<String>> {
+    pub(super) fn read(&self, name: &str) -> Result<Option<String>> {
         let path = self.0.join(name);
         match fs::read_to_string(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -38,11 +38,11 @@ impl Directory {
         }
     }
 
-    fn write(&self, name: &str, text: &str) -> Result<()> {
+    pub(super) fn write(&self, name: &str, text: &str) -> Result<()> {
         replace_file(&self.0.join(name), text, 0o600)
     }
 
-    fn read_or_create(
+    pub(super) fn read_or_create(
         &self,
         name: &str,
         create: impl FnOnce() -> Result<String>,
@@ -56,7 +56,7 @@ impl Directory {
     }
 
     /// A directory serves one cluster, so that no two share their keys.
-    fn claim(&self, mode: &str) -> Result<()> {
+    pub(super) fn claim(&self, mode: &str) -> Result<()> {
         let stored = self.read_or_create("mode", || Ok(format!("{mode}\n")))?;
         ensure!(
             stored.trim() == mode,
@@ -67,13 +67,13 @@ impl Directory {
         Ok(())
     }
 
-    fn random_text(&self, name: &str) -> Result<String> {
+    pub(super) fn random_text(&self, name: &str) -> Result<String> {
         let random = || Ok(BASE64_URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()) + "\n");
         self.read_or_create(name, random)
     }
 
     /// Also returns its certificate.
-    fn authority(&self, kind: &str) -> Result<(Authority, String)> {
+    pub(super) fn authority(&self, kind: &str) -> Result<(Authority, String)> {
         let [key_file, certificate_file] = ["key", "pem"].map(|it| format!("{kind}-ca.{it}"));
         let key = self.read_or_create(&key_file, || {
             // A new key would issue certificates that the cluster does not trust.
@@ -96,7 +96,7 @@ impl Directory {
     }
 
     /// Keeps an existing certificate unless `renews` is set.
-    fn certify(
+    pub(super) fn certify(
         &self,
         kind: &str,
         authority: &Authority,

@@ -14,6 +14,7 @@ use kafka_client::metadata::Reassignment;
 use process_support::printable::Printable;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
+use ratatui::style::Stylize;
 use ratatui::text::Line;
 use ratatui::widgets::{Block, Paragraph, Row, Table};
 use std::cmp::Reverse;
@@ -21,6 +22,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use unicode_width::UnicodeWidthStr;
 
 const HELP: &str = "q quit   1-5 one table   0 all tables   6 clients   7 owners   arrows scroll";
 /// These have no place in the grid.

@@ -49,7 +49,7 @@ pub(crate) fn has_magic(bytes: &[u8]) -> bool {
 }
 
 /// The file with these encoded states.
-pub(crate) fn join(meta: &[u8], offsets: &[u8]) -> Vec<u8> {
+pub fn join(meta: &[u8], offsets: &[u8]) -> Vec<u8> {
     let length = (meta.len() as u64).to_le_bytes();
     let mut bytes = [MAGIC, &[VERSION], &length, meta, offsets].concat();
     bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());

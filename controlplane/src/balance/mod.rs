@@ -26,7 +26,7 @@ mod traffic;
 mod weighted;
 
 pub(crate) use monitor::Monitor;
-pub(crate) use plan::{Access, Broker, Plan};
+pub use plan::{Access, Broker, Plan};
 pub(crate) use round::Round;
 
 use control_api::ids::BrokerId;
@@ -38,7 +38,7 @@ const FULL_PLAN: Budget = Budget {
 };
 
 /// Meets all goals after the first, as closely as possible. It changes only partitions whose brokers are all open.
-pub(crate) fn balance_fully(plan: &mut Plan<'_>) {
+pub fn balance_fully(plan: &mut Plan<'_>) {
     plan.fix_partitions_on_closed_brokers();
     plan.spread_over_racks();
     let mut replicas = Evener::new(plan, Load::Replicas, FULL_PLAN);
@@ -50,7 +50,7 @@ pub(crate) fn balance_fully(plan: &mut Plan<'_>) {
 }
 
 /// Whether a change only picks another preferred leader. Such changes go last, because each moved replica can alter them.
-pub(crate) fn is_reordering(now: &[BrokerId], target: &[BrokerId]) -> bool {
+pub fn is_reordering(now: &[BrokerId], target: &[BrokerId]) -> bool {
     now.len() == target.len() && target.iter().all(|id| now.contains(id))
 }
 

@@ -17,7 +17,7 @@ pub(super) type TopicIndex = usize;
 
 /// What the planner may do with a broker, from the most to the least suitable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Access {
+pub enum Access {
     Open,
     /// Keeps its replicas. [`Plan::place`] gives it one if no open broker can take it, and [`Plan::replace`] may wait for it.
     LastResort,
@@ -43,12 +43,12 @@ impl Disk {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Broker<'a> {
-    pub(crate) id: BrokerId,
-    pub(crate) rack: Option<&'a str>,
-    pub(crate) access: Access,
+pub struct Broker<'a> {
+    pub id: BrokerId,
+    pub rack: Option<&'a str>,
+    pub access: Access,
     /// Its replicas of partitions outside the plan. They break ties.
-    pub(crate) other_replicas: usize,
+    pub other_replicas: usize,
     /// Its share of the load is proportional to this.
     pub(super) weight: usize,
     /// How many more replicas may be copied to it now.
@@ -62,7 +62,7 @@ pub(crate) struct Broker<'a> {
 
 impl<'a> Broker<'a> {
     /// A broker without limits.
-    pub(crate) fn new(id: BrokerId, rack: Option<&'a str>, access: Access) -> Self {
+    pub fn new(id: BrokerId, rack: Option<&'a str>, access: Access) -> Self {
         let disk = Disk {
             capacity: u64::MAX,
             peak: 0,
@@ -117,7 +117,7 @@ impl Partition {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct TooFewBrokers;
+pub struct TooFewBrokers;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Replacement {
@@ -127,7 +127,7 @@ pub(super) enum Replacement {
     Blocked(Obstacle),
 }
 
-pub(crate) struct Plan<'a> {
+pub struct Plan<'a> {
     pub(super) brokers: Vec<Broker<'a>>,
     pub(super) partitions: Vec<Partition>,
     pub(super) topics: Vec<Range<PartitionIndex>>,
@@ -147,7 +147,7 @@ pub(crate) struct Plan<'a> {
 
 impl<'a> Plan<'a> {
     /// A plan for one topic that leaves every replica where it is.
-    pub(crate) fn new(brokers: Vec<Broker<'a>>, partitions: &[Vec<BrokerId>]) -> Self {
+    pub fn new(brokers: Vec<Broker<'a>>, partitions: &[Vec<BrokerId>]) -> Self {
         let mut plan = Plan::without_partitions(brokers, 100);
         plan.add_topic();
         for replicas in partitions {
@@ -222,17 +222,13 @@ impl<'a> Plan<'a> {
         self.partitions.push(partition);
     }
 
-    pub(crate) fn target(&self, partition: PartitionIndex) -> Vec<BrokerId> {
+    pub fn target(&self, partition: PartitionIndex) -> Vec<BrokerId> {
         let replicas = self.partitions[partition].replicas.iter();
         replicas.map(|&broker| self.brokers[broker].id).collect()
     }
 
     /// Meets the first goal for one partition at once. A new replica takes the position of the one that it replaces.
-    pub(crate) fn place(
-        &mut self,
-        partition: PartitionIndex,
-        factor: usize,
-    ) -> Result<(), TooFewBrokers> {
+    pub fn place(&mut self, partition: PartitionIndex, factor: usize) -> Result<(), TooFewBrokers> {
         while self.partitions[partition].replicas.len() > factor
             && let Some(position) = self.least_needed(partition)
         {

@@ -21,7 +21,7 @@ mod integrity;
 mod legacy_election;
 mod mirror;
 mod placement;
-pub(crate) mod protection;
+pub mod protection;
 mod reassignment;
 mod recovery;
 mod replica_state;

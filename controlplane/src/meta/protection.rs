@@ -10,7 +10,7 @@ const PROTECTION: &str = "deletion.protection";
 pub(crate) const REVERSAL: &str = "reverse it, which truncates it";
 
 /// `action` completes the sentence "... before you ...".
-pub(crate) fn check_unprotected(
+pub fn check_unprotected(
     image: &MetadataImage,
     topic: TopicId,
     action: &str,

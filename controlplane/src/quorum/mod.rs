@@ -19,7 +19,6 @@ pub(crate) mod votes;
 use self::plan::{Members, Plan, Step};
 use crate::group::{Group, silence, stored_index};
 use crate::node::Node;
-use crate::quorum::levels;
 use crate::raft::machine::Machine;
 use crate::raft::member::node_of;
 use crate::raft::network::introduce;

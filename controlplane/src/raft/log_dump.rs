@@ -12,7 +12,7 @@ use std::{fs, io};
 
 /// One record of a log's files, for those who only look at them.
 #[derive(Debug)]
-pub(crate) enum Record {
+pub enum Record {
     Vote {
         term: u64,
         node: u64,
@@ -32,7 +32,7 @@ pub(crate) enum Record {
 }
 
 /// Reads a log that no process uses, record by record, and changes nothing.
-pub(crate) fn read_records(
+pub fn read_records(
     directory: &Path,
     mut each: impl FnMut(Record) -> io::Result<()>,
 ) -> io::Result<()> {

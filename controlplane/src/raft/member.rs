@@ -37,7 +37,7 @@ pub(crate) fn random_disk() -> u64 {
 }
 
 /// As it stands in files and logs.
-pub(crate) fn disk_text(disk: u64) -> String {
+pub fn disk_text(disk: u64) -> String {
     format!("{disk:012x}")
 }
 

@@ -28,10 +28,10 @@ pub(crate) mod timeouts;
 mod types;
 pub mod wire;
 
-pub(crate) use log_dump::{Record, read_records};
+pub use log_dump::{Record, read_records};
 pub use log_format::read_payload;
 pub use machine::Machine;
-pub(crate) use machine::read_state;
+pub use machine::read_state;
 pub use snapshot::{encode_snapshot, read_snapshot};
 #[cfg(test)]
 pub(crate) use types::Entry;
@@ -41,7 +41,7 @@ pub(crate) use types::{LogId, Snapshot};
 pub(crate) type Raft<M> = openraft::Raft<TypeConfig, machine::Applier<M>>;
 
 /// The name of a group, in directories, metrics and status.
-pub(crate) fn group_name(group: u8) -> &'static str {
+pub fn group_name(group: u8) -> &'static str {
     match group {
         control_api::frame::META_GROUP => "meta",
         _ => "offsets",

@@ -13,6 +13,7 @@ pub(crate) mod inspection;
 pub(crate) mod settings;
 pub(crate) mod watch;
 
+use self::audit::OperatorAudit;
 use crate::command::RegisteredBroker;
 use crate::handlers::{Backend, Handlers};
 use crate::limits::{
@@ -22,9 +23,6 @@ use crate::limits::{
 use crate::node::Node;
 use crate::quorum::peer;
 use crate::raft::network::ProvenConnection;
-use crate::server::audit::{self, OperatorAudit};
-use crate::server::deaths;
-use crate::server::{inspection, watch};
 use control_api::frame::{
     self, ControlFrameReader, FRAME_BYTES_MAX, FrameError, FrameMemory, KIND_INSPECTION,
     KIND_RELAYED_REQUEST, KIND_REQUEST, KIND_RESPONSE, META_GROUP, OFFSETS_GROUP,

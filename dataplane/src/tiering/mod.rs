@@ -101,7 +101,7 @@ struct Totals {
 /// Runs until the shard stops. `start_snapshots` starts the task that claims the store.
 pub(crate) async fn run<I: Io>(
     shard: Rc<Shard<I>>,
-    start_snapshots: fn(&Shard<I>, Rc<Ownership<I>>, Rc<Garbage<I>>),
+    start_snapshots: impl FnOnce(&Shard<I>, Rc<Ownership<I>>, Rc<Garbage<I>>),
 ) {
     let ownership = Ownership::new(shard.tiering.clone());
     let garbage = Garbage::new(shard.tiering.clone(), ownership.clone());

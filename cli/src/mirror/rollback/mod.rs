@@ -448,5 +448,5 @@ pub(crate) struct RollbackOptions {
     pub(crate) delete_keys: bool,
     /// Copy nothing, and make the topics writable here again
     #[arg(long, conflicts_with_all = ["keep_deleted", "delete_keys"])]
-    cancel: bool,
+    pub(super) cancel: bool,
 }
