@@ -362,7 +362,9 @@ fn imports(file: &SourceFile, module: &[String]) -> Vec<Import> {
     for (word, prefix) in starts {
         for (start, _) in code.match_indices(&format!("{word}::")) {
             let begins = !code[..start].ends_with(|letter| is_word(letter) || letter == ':');
-            if !begins || (word != "crate" && start > tests) {
+            // A visibility imports nothing.
+            let is_visibility = code[..start].ends_with("pub(in ");
+            if !begins || is_visibility || (word != "crate" && start > tests) {
                 continue;
             }
             let line = code[..start].matches('\n').count() + 1;
