@@ -1,4 +1,4 @@
-//! The brokers as a table, and the removal of one.
+//! Lists the brokers, and removes or admits one.
 
 use super::security::listeners;
 use crate::control::answers::{Answer, Answers, Form, print};

@@ -201,7 +201,7 @@ fn min_isr(image: &MetadataImage, topic: &TopicRecord, leader: Option<BrokerId>)
     topic_config(image, topic, &configs).min_insync_replicas as usize
 }
 
-/// Each finding, with the broker that it is about. `health.rs` names the partitions that have no leader.
+/// Each finding, with the broker that it is about. `control/problems.rs` names the partitions that have no leader.
 fn of_partition(
     record: &PartitionRecord,
     adding: usize,

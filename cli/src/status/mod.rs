@@ -1,4 +1,4 @@
-//! `millrace status`: its flags. `report.rs` collects and prints the findings.
+//! `millrace status`: its flags and its steps. `report.rs` collects and prints the findings.
 
 mod clocks;
 mod credentials;

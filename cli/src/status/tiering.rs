@@ -1,4 +1,4 @@
-//! Restores a topic from the object store, and shows what the store has.
+//! What `status` says about the object store.
 
 use crate::backup::continuous;
 use crate::control::answers::{Answers, TIME_MAX, newest};

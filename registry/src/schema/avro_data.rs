@@ -489,8 +489,8 @@ impl<'a> Encoder<'a> {
         // Those that keep a value exactly come first.
         let rank = |index: &usize| match encoded(branch(*index)) {
             Encoded::Primitive("int" | "long") if value.is_f64() => 3,
-            Encoded::Primitive("float") if value.is_string() => 4,
-            Encoded::Primitive("double") if value.is_string() => 3,
+            Encoded::Primitive("float") if value.is_string() && !place.is_default => 4,
+            Encoded::Primitive("double") if value.is_string() && !place.is_default => 3,
             Encoded::Primitive("int" | "long" | "string") => 0,
             Encoded::Primitive("double") => 1,
             _ => 2,

@@ -246,6 +246,11 @@ fn a_key_stays_deleted_if_a_replica_that_has_never_cleaned_loses_that_state() {
     for has_marker in [true, false] {
         let mut rig = with_expired_tombstone();
         move_replica(&mut rig, 2);
+        // As in the data of 0.5.0. The next start adds the marker.
+        rig.stop(2);
+        remove_marker(&rig, BrokerId(2), "cleaner");
+        rig.start(2);
+        wait_for_backup(&rig);
         lose_state(&mut rig, 2, false, has_marker);
         assert_eq!(restores_erased_value(&mut rig), !has_marker);
     }
