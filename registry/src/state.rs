@@ -65,16 +65,27 @@ impl State {
         if key.keytype == KeyType::Other {
             return Ok(());
         }
-        let members = value.map(serde_json::from_slice::<Members>).transpose()?;
-        let members = members.unwrap_or_default();
+        // A start reads many schemas, so a valid one is parsed only once.
+        let schema = value.filter(|_| key.keytype == KeyType::Schema);
+        let schema = schema.map(serde_json::from_slice::<StoredVersion>);
+        let members = match (&schema, value) {
+            (Some(Ok(stored)), _) => Members {
+                id: Some(stored.id),
+                ..Members::default()
+            },
+            (_, Some(value)) => serde_json::from_slice(value)?,
+            (_, None) => Members::default(),
+        };
         self.highest_id = self.highest_id.max(members.id.unwrap_or(0));
         let subject = key.subject.clone();
         // Each context has ids of its own.
         let is_in_context = subject.as_ref().is_some_and(|it| it.starts_with(":."));
         ensure!(!is_in_context, "contexts are not supported");
         match (key.keytype, value) {
-            (KeyType::Schema, Some(value)) => self.put(serde_json::from_slice(value)?)?,
-            (KeyType::Schema, None) => self.erase(&subject.zip(key.version).context("no version")?),
+            (KeyType::Schema, _) => match schema {
+                Some(stored) => self.put(stored?)?,
+                None => self.erase(&subject.zip(key.version).context("no version")?),
+            },
             (KeyType::Config, Some(value)) => {
                 let config = Config {
                     unsupported: unsupported_setting(&serde_json::from_slice(value)?),
