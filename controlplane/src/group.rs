@@ -494,7 +494,7 @@ fn raft_config(name: &str, config: &NodeConfig) -> openraft::Config {
     let deadline = HEARTBEAT_TIME_MAX + config.times.election;
     openraft::Config {
         cluster_name: name.to_owned(),
-        // `raft_timers.rs` has the timers. To openraft these three are then only deadlines: for a
+        // `quorum/timers.rs` has the timers. To openraft these three are then only deadlines: for a
         // heartbeat, for a vote, and for a leader to have heard a majority before a write.
         enable_tick: false,
         heartbeat_interval: ms(deadline),

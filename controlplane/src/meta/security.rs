@@ -1,6 +1,6 @@
 //! Applies the commands that change ACLs, SCRAM users, client quotas and the listeners of brokers.
 //!
-//! The leader validates each item before it proposes it (`security_requests.rs`). Only the limits of the feature level are checked here.
+//! The leader validates each item before it proposes it (`handlers/security.rs`). Only the limits of the feature level are checked here.
 
 use super::{Change, brokers};
 use crate::command::RegisteredBroker;

@@ -1,4 +1,4 @@
-//! Brings a shard to new metadata: finds the topics that changed, and rebuilds their routes. `lifecycle.rs` opens and removes their logs,
+//! Brings a shard to new metadata: finds the topics that changed, and rebuilds their routes. `storage/lifecycle.rs` opens and removes their logs,
 //! and `slots.rs` gives each replica its role.
 
 use crate::io::Io;

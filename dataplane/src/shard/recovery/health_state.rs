@@ -1,4 +1,4 @@
-//! What the tasks of a shard share about the health of its replicas. `health.rs` and `watermarks.rs` act on it.
+//! What the tasks of a shard share about the health of its replicas. `health/mod.rs` and `watermarks.rs` act on it.
 
 use crate::partition::placement::routes::PartitionKey;
 use crate::task::log_limit::LogLimit;
